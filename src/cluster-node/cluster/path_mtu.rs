@@ -106,7 +106,7 @@ impl Search {
     }
 }
 
-/// The facts whose change may change the MTU of the path to a peer.
+/// The path to a peer. If any field changes, the MTU is measured again.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Path {
     pub endpoint: Option<SocketAddr>,
@@ -196,9 +196,12 @@ mod tests {
     fn loss_is_not_taken_for_a_small_mtu() {
         let burst = |n, _| if n < 2 * MAX_LOSSES { Outcome::Lost } else { Outcome::Passed };
         assert_eq!(search(1420, burst).0, Step::Found(1420));
+
         let lossy = |n, size| [Outcome::Lost, Outcome::Silent, carries(1392, size)][n as usize % 3];
         assert_eq!(search(1420, lossy).0, Step::Found(1392));
-        assert_eq!(search(1420, |n, _| if n < 6 { Outcome::Lost } else { Outcome::Silent }).0, Step::Unknown);
+
+        let falls_silent = |n, _| if n < 6 { Outcome::Lost } else { Outcome::Silent };
+        assert_eq!(search(1420, falls_silent).0, Step::Unknown);
     }
 
     #[test]

@@ -81,7 +81,8 @@ impl Peering {
     ) -> Difference {
         // It is enough to compare the touched peers, unless the keepalive has changed or there are redirects: a change
         // of a redirected peer also changes its relay.
-        let is_partial = self.compared == Some(keepalive) && (self.redirects.is_empty() || self.touched.is_empty());
+        let may_change_relay = !self.redirects.is_empty() && !self.touched.is_empty();
+        let is_partial = self.compared == Some(keepalive) && !may_change_relay;
         let keys = is_partial.then(|| self.touched.clone());
 
         let mut selector = EndpointSelector::default();
@@ -105,7 +106,8 @@ impl Peering {
         operations.retain(|operation| match operation {
             Operation::Remove(key) => {
                 let may_appear = alone || roster.awaits(key);
-                added_again.contains(key) || !may_appear || roster.shuts_out(key)
+                let is_held_back = may_appear && !added_again.contains(key) && !roster.shuts_out(key);
+                !is_held_back
             }
             Operation::Add(_) | Operation::Update { .. } => true,
         });
@@ -145,7 +147,9 @@ impl Peering {
                     self.redirects.entry(key).or_insert(Redirect { relay, endpoint: None, needs_reset: false });
                 redirect.relay = relay;
             }
-            None => drop(self.redirects.remove(&key)),
+            None => {
+                self.redirects.remove(&key);
+            }
         }
         self.compare_all_next();
     }
@@ -247,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn a_membership_that_is_not_whole_yet_closes_no_tunnel_of_the_agent_before() {
+    fn an_inherited_tunnel_stays_until_its_peer_leaves_or_the_grace_period_ends() {
         let mut roster = Roster::new(local());
         let mut peering = Peering::default();
         let mut device = Observed::default();
@@ -274,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_gossip_that_has_just_started_holds_back_is_done_later() {
+    fn removals_wait_until_gossip_shows_another_member() {
         let mut roster = Roster::new(local());
         let mut peering = Peering::default();
         let mut device = Observed::default();

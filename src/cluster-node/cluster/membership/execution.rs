@@ -57,11 +57,11 @@ impl Membership {
         }
 
         let has_peers = self.live_peers().any(|peer| peer.seen.direct);
-        let is_new = self.contacts.met_at.is_none_or(|met_at| self.now.boot() < met_at + FIRST_SYNC_TIMEOUT);
-        let is_synced = self.contacts.synced || !has_peers || !is_new;
+        let may_still_sync = self.contacts.met_at.is_none_or(|met_at| self.now.boot() < met_at + FIRST_SYNC_TIMEOUT);
+        let awaits_sync = !self.contacts.synced && has_peers && may_still_sync;
         let primary = self.primary().id();
         let is_foreign = !self.own_keys().contains(primary) && !self.rollout.gossiped_keys.contains(primary);
-        let is_ready = self.connected_since.is_some() && self.is_member() && is_synced && !is_foreign;
+        let is_ready = self.connected_since.is_some() && self.is_member() && !awaits_sync && !is_foreign;
         if is_ready { Ok(()) } else { Err(Refused::NotYet) }
     }
 
@@ -76,12 +76,13 @@ impl Membership {
         }
 
         // Unless forced, a member is not expelled while its identity is alive under another name.
-        let name = self.name_of(node);
-        let mut twins = self.observed.iter().filter(|(it, seen)| **it != name && seen.node.as_ref() == Some(node));
-        match twins.find(|(_, seen)| seen.is_alive() && !force && self.ledger.is_member(node)) {
-            Some((twin, _)) => Err(Refused::Copy(twin.clone(), node.clone())),
-            None => self.expel(node.as_str(), force, dry_run),
+        if !force
+            && self.ledger.is_member(node)
+            && let Some(clone) = self.live_clone(node, &self.name_of(node))
+        {
+            return Err(Refused::Copy(clone, node.clone()));
         }
+        self.expel(node.as_str(), force, dry_run)
     }
 
     fn expel(&mut self, wanted: &str, force: bool, dry_run: bool) -> Result<Vec<Expulsion>, Refused> {
@@ -97,22 +98,27 @@ impl Membership {
             seen.node.as_ref().is_none_or(|node| self.ledger.join_of(node).is_none()) && is_name(wanted)
         });
 
-        let (earlier, new): (Vec<&Join>, Vec<&Join>) =
+        let (expelled_joins, new): (Vec<&Join>, Vec<&Join>) =
             joins.iter().partition(|join| self.ledger.is_expelled(&join.node));
         let is_repeat = |one: &&Expulsion| {
-            earlier.iter().any(|join| join.node == one.node_id) || one.name == wanted || one.node_id.as_str() == wanted
+            expelled_joins.iter().any(|join| join.node == one.node_id)
+                || one.name == wanted
+                || one.node_id.as_str() == wanted
         };
         let earlier: Vec<Expulsion> = self.ledger.expelled().iter().filter(is_repeat).cloned().collect();
         // A repeated expulsion needs a new key only if an expelled node holds the settled key, and no change is under
         // way.
-        let is_covered = self.ledger.leaks(self.stored.key.id()).next().is_none() || !self.is_settled();
+        let repeat_needs_key = self.ledger.leaks(self.stored.key.id()).next().is_some() && self.is_settled();
         let has_no_new_target = new.is_empty() && !is_stranger;
-        if has_no_new_target && (earlier.is_empty() || is_covered) {
-            return if earlier.is_empty() { Err(Refused::Unknown) } else { Ok(earlier) };
+        if has_no_new_target && earlier.is_empty() {
+            return Err(Refused::Unknown);
+        }
+        if has_no_new_target && !repeat_needs_key {
+            return Ok(earlier);
         }
 
         let mut expels: Vec<Expulsion> = new.iter().map(|join| self.expulsion(join, &joins)).collect();
-        if !is_covered {
+        if repeat_needs_key {
             expels.extend(earlier);
         }
         self.check_attendance(&expels, force)?;

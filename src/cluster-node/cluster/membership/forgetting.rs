@@ -95,17 +95,17 @@ impl Membership {
             return;
         }
 
-        let mut earlier = std::mem::take(&mut self.forgotten_until);
+        let mut deadlines = std::mem::take(&mut self.forgotten_until);
         let mut expired = BTreeSet::new();
         let in_gossip = BTreeSet::from_iter(self.observed.values().filter_map(|seen| seen.node.clone()));
         // A member's report may have made this node forget an identity before gossip showed its leave. If all members
         // are present, they have seen the leave, so the entry expires as soon as gossip drops the identity.
         if self.are_all_present() {
             let left = self.observed.values().filter(|seen| seen.status == Status::Left);
-            earlier.extend(left.filter_map(|seen| Some((seen.node.clone()?, Time::ZERO))));
+            deadlines.extend(left.filter_map(|seen| Some((seen.node.clone()?, Time::ZERO))));
         }
         for node in self.stored.forgotten.clone() {
-            let until = earlier.remove(&node).unwrap_or(self.now.boot() + FORGOTTEN_LIFETIME);
+            let until = deadlines.remove(&node).unwrap_or(self.now.boot() + FORGOTTEN_LIFETIME);
             if self.reached(until) && !in_gossip.contains(&node) {
                 expired.insert(node);
             } else {
@@ -169,16 +169,15 @@ impl Membership {
             statements.iter().flat_map(|one| one.body.signers()).chain(of_guests).cloned().collect();
 
         let mut marks = self.dormant_marks();
-        statements.retain(|one| match &one.body {
-            Body::Join(join)
-                if self.stored.forgotten.contains(&join.node)
-                    && !signers.contains(&join.node)
-                    && !self.is_mark_revoked(&join.node, report) =>
-            {
-                marks.extend(self.stored.marks.get(&join.node).map(|mark| (join.node.clone(), *mark)));
-                false
+        statements.retain(|one| {
+            let Body::Join(join) = &one.body else { return true };
+            let is_stripped = self.stored.forgotten.contains(&join.node)
+                && !signers.contains(&join.node)
+                && !self.is_mark_revoked(&join.node, report);
+            if is_stripped && let Some(mark) = self.stored.marks.get(&join.node) {
+                marks.insert(join.node.clone(), *mark);
             }
-            Body::Join(_) | Body::Barrier(_) | Body::Key(_) => true,
+            !is_stripped
         });
         marks
     }

@@ -39,13 +39,13 @@ impl Membership {
             return report.is_some_and(|report| self.ring().iter().all(|key| *key.id() != report.uses));
         }
 
-        let listed_at = statements.iter().filter_map(|one| match &one.body {
+        let listing_times = statements.iter().filter_map(|one| match &one.body {
             Body::Barrier(barrier) if barrier.knows.contains(self.own_id()) => {
                 Some(UnixTime::from_millis(barrier.at_ms))
             }
             Body::Barrier(_) | Body::Join(_) | Body::Key(_) => None,
         });
-        let Some(listed_at) = listed_at.min() else { return false };
+        let Some(listed_at) = listing_times.min() else { return false };
         // If the first barrier that lists this node is older than this node's ledger, the barriers must not exclude any
         // member that this node has met. Otherwise only the members that it met first are protected.
         let is_older = listed_at + self.age() + CLOCK_SLACK < self.now.unix();
@@ -74,10 +74,17 @@ impl Membership {
 
     /// The permanent members whose joins this node has accepted within `span` after the first such join.
     fn met_within(&self, span: Duration) -> Vec<NodeId> {
-        let joins = self.ledger.entries().filter_map(|(_, it)| Some((it.accepted(), &it.statement.body.join()?.node)));
-        let others = Vec::from_iter(joins.filter(|(_, node)| *node != self.own_id() && !self.is_ephemeral(node)));
+        let mut met = Vec::new();
+        for (_, entry) in self.ledger.entries() {
+            if let Some(join) = entry.statement.body.join()
+                && join.node != *self.own_id()
+                && !self.is_ephemeral(&join.node)
+            {
+                met.push((entry.accepted(), &join.node));
+            }
+        }
 
-        let first = others.iter().map(|(at, _)| *at).min().unwrap_or_default();
-        others.into_iter().filter(|(at, _)| at.since(first) <= span).map(|(_, it)| it.clone()).collect()
+        let first = met.iter().map(|(at, _)| *at).min().unwrap_or_default();
+        met.into_iter().filter(|(at, _)| at.since(first) <= span).map(|(_, node)| node.clone()).collect()
     }
 }

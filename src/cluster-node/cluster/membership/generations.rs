@@ -52,6 +52,10 @@ impl Membership {
     }
 
     pub(super) fn merge_seen_generation(&mut self, report: &Report) {
-        self.generations.own = self.generations.own.max(report.seen_generation.filter(|seen| *seen <= MAX_GENERATION));
+        if let Some(seen) = report.seen_generation
+            && seen <= MAX_GENERATION
+        {
+            self.generations.own = self.generations.own.max(Some(seen));
+        }
     }
 }

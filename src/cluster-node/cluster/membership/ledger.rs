@@ -13,9 +13,9 @@ use mesh::record::Tags;
 use mesh::{Expelled, Expulsion, NodeId, WgKey};
 
 /// Size limit of all statements in bytes: 3 MiB. They fit into one message, together with their digests.
-pub const MAX_LEDGER_BYTES: usize = 3 << 20;
+pub const MAX_LEDGER_BYTES: usize = 3 * 1024 * 1024;
 /// Joins and rotations are refused beyond this many bytes (2.5 MiB), so that a node can still be expelled.
-pub const MAX_ROUTINE_BYTES: usize = 5 << 19;
+pub const MAX_ROUTINE_BYTES: usize = 2560 * 1024;
 
 /// A statement, with the time at which this node accepted it.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
@@ -110,19 +110,19 @@ impl Ledger {
 
             let mut bodies = self.bodies();
             bodies.extend(offered.iter().map(|(digest, one)| (*digest, &one.body)));
-            let mut admitted = verdict::supported(&bodies, &self.valid, anchors.as_ref());
+            let mut supported = verdict::supported(&bodies, &self.valid, anchors.as_ref());
 
             // Leaves out the statements that were signed in another cluster, and decides again without them.
-            let refused = offered.keys().filter(|digest| !admitted.contains(digest) && !self.is_accepted(digest));
+            let refused = offered.keys().filter(|digest| !supported.contains(digest) && !self.is_accepted(digest));
             let mut foreign = verdict::admitted_after(&bodies, &refused.copied().collect());
             foreign.retain(|digest| offered.contains_key(digest));
             if !foreign.is_empty() {
                 bodies.retain(|digest, _| !foreign.contains(digest));
-                admitted = verdict::supported(&bodies, &self.valid, anchors.as_ref());
+                supported = verdict::supported(&bodies, &self.valid, anchors.as_ref());
             }
 
             let admitted: Vec<(Digest, Statement)> =
-                offered.extract_if(.., |digest, _| admitted.contains(digest)).collect();
+                offered.extract_if(.., |digest, _| supported.contains(digest)).collect();
             if !self.insert(admitted, now.millis()) {
                 break;
             }
@@ -145,11 +145,7 @@ impl Ledger {
 
     /// Drops the statements that valid summaries replace. That can make further summaries valid.
     fn drop_replaced(&mut self) {
-        loop {
-            let mut all = self.summaries().map(|(digest, summary)| (digest, self.replaced_by(summary)));
-            let Some((summary, replaced)) = all.find(|(_, replaced)| !replaced.is_empty()) else { return };
-            drop(all);
-
+        while let Some((summary, replaced)) = self.next_replacement() {
             // The summary inherits the earliest time at which this node had accepted each replaced expulsion.
             let mut witnessed = Vec::new();
             for (entry, barrier) in replaced.iter().filter_map(|digest| self.entry(digest).zip(self.barrier(digest))) {
@@ -166,6 +162,13 @@ impl Ledger {
 
             self.remove(&replaced);
         }
+    }
+
+    /// The first valid summary that replaces stored statements, and the digests of those statements.
+    fn next_replacement(&self) -> Option<(Digest, Vec<Digest>)> {
+        self.summaries()
+            .map(|(digest, summary)| (digest, self.replaced_by(summary)))
+            .find(|(_, replaced)| !replaced.is_empty())
     }
 
     fn replaced_by(&self, summary: &Barrier) -> Vec<Digest> {
@@ -359,7 +362,7 @@ impl Ledger {
         self.entry(digest).is_none() && self.is_accepted(digest)
     }
 
-    /// The ledger as a node has it that holds this node's valid statements, and has not dropped the `replaced` ones.
+    /// The ledger of another node that holds this node's valid statements, and still holds the `replaced` ones too.
     pub(super) fn with_replaced(&self, replaced: &[Statement]) -> Ledger {
         let all = self.statements().map(|(_, one)| one).chain(replaced);
         let mut ledger = Ledger::default();

@@ -34,16 +34,18 @@ impl Membership {
         }
 
         // First a bridge for the key of each join that the member refuses.
-        let digests: BTreeSet<Digest> = replaced.iter().map(|one| one.body.digest()).collect();
+        let replaced_digests: BTreeSet<Digest> = replaced.iter().map(|one| one.body.digest()).collect();
         let refused = self.ledger.statements().filter(|(digest, _)| !theirs.is_valid(digest));
         let mut bridges = Vec::new();
-        for (digest, one) in refused {
-            let Some(join) = one.body.join() else { continue };
+        for (digest, statement) in refused {
+            let Some(join) = statement.body.join() else { continue };
             let naming = self.ledger.new_keys().filter(|(_, new)| new.key == join.key);
             let Some((_, original)) = naming.max_by_key(|(_, new)| new.after.len()) else { continue };
 
             // The join is valid here, so its key is later than every barrier that omits its node.
-            let omitting = digests.iter().filter(|one| theirs.barrier(one).is_some_and(|one| one.omits(&join.node)));
+            let omitting = replaced_digests
+                .iter()
+                .filter(|id| theirs.barrier(id).is_some_and(|barrier| barrier.omits(&join.node)));
             // No ledger has this basis, so the statement never selects the target key.
             bridges.push(NewKey { number: 0, basis: digest, ..self.bridge(original, &omitting.copied().collect()) });
         }
@@ -57,7 +59,7 @@ impl Membership {
         let rival = theirs.target().map(|(_, new)| new);
         if rival.is_none_or(|rival| rival.key != target.key) {
             let number = rival.map_or(0, |rival| rival.number.saturating_add(1)).max(target.number);
-            self.sign(Body::Key(NewKey { number, basis: theirs.basis(), ..self.bridge(target, &digests) }));
+            self.sign(Body::Key(NewKey { number, basis: theirs.basis(), ..self.bridge(target, &replaced_digests) }));
         }
     }
 

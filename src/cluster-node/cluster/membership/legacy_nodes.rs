@@ -168,9 +168,10 @@ impl Membership {
             None | Some(KeyStep::Install) if !self.eavesdroppers().is_empty() => None,
             None => Some((KeyStep::Install, key)),
             Some(KeyStep::Install) => all_hold.then_some((KeyStep::Use, key)),
-            Some(KeyStep::Use | KeyStep::Remove) => {
-                self.ring().iter().find(|old| all_use && *old != key).map(|old| (KeyStep::Remove, old))
+            Some(KeyStep::Use | KeyStep::Remove) if all_use => {
+                self.ring().iter().find(|old| *old != key).map(|old| (KeyStep::Remove, old))
             }
+            Some(KeyStep::Use | KeyStep::Remove) => None,
         };
 
         let is_confirmed = all_hold && (all_use || self.legacy.broadcast == Some(KeyStep::Install));
@@ -193,10 +194,17 @@ impl Membership {
     pub(super) fn broadcast_ended(&mut self, result: base::Result<()>) {
         let Some((step, key)) = self.legacy.broadcasting.take() else { return };
         if self.target_key().is_some_and(|target| *target.id() == key) {
-            let pause = if result.is_ok() { Duration::ZERO } else { RETRY_INTERVAL };
-            self.legacy.broadcast = if result.is_ok() { Some(step) } else { self.legacy.broadcast };
-            self.legacy.failure = result.err();
-            self.legacy.retry_at = self.now.boot() + pause;
+            match result {
+                Ok(()) => {
+                    self.legacy.broadcast = Some(step);
+                    self.legacy.failure = None;
+                    self.legacy.retry_at = self.now.boot();
+                }
+                Err(cause) => {
+                    self.legacy.failure = Some(cause);
+                    self.legacy.retry_at = self.now.boot() + RETRY_INTERVAL;
+                }
+            }
         }
     }
 
@@ -247,7 +255,11 @@ impl Membership {
     pub(super) fn order_ended(&mut self, name: String, result: Result<(), Option<String>>) {
         let target = self.target_key().map(|key| key.id().clone());
         let delivery = self.legacy.orders.entry(name).or_default();
-        let Some((step, _)) = delivery.sending.take().filter(|(_, key)| Some(key) == target.as_ref()) else { return };
+        let Some((step, key)) = delivery.sending.take() else { return };
+        if target != Some(key) {
+            return;
+        }
+
         match result {
             Ok(()) => {
                 delivery.done = Some(step);
@@ -270,12 +282,14 @@ impl Membership {
         let nodes: Vec<String> = self.lagging(key).into_iter().map(|(name, _)| name.clone()).collect();
         if self.exposure().is_empty() {
             let strangers = self.eavesdroppers();
-            return Some(match &self.legacy.failure {
-                _ if !strangers.is_empty() && self.primary() != key => Wait::Strangers { nodes: strangers },
-                Some(cause) => Wait::Refusal { cause: cause.to_string() },
-                None => {
-                    Wait::Older { nodes: nodes.into_iter().chain(self.serf_agents().into_iter().cloned()).collect() }
-                }
+            if !strangers.is_empty() && self.primary() != key {
+                return Some(Wait::Strangers { nodes: strangers });
+            }
+            if let Some(cause) = &self.legacy.failure {
+                return Some(Wait::Refusal { cause: cause.to_string() });
+            }
+            return Some(Wait::Older {
+                nodes: nodes.into_iter().chain(self.serf_agents().into_iter().cloned()).collect(),
             });
         }
 

@@ -441,7 +441,7 @@ impl Membership {
     fn reset(&mut self) {
         let key = self.primary().clone();
         // The expulsions are queued for the new ledger, unless this node was excluded or in a dispute.
-        let refused = if self.stored.contested { Expelled::default() } else { self.expelled() };
+        let expulsions = if self.stored.contested { Expelled::default() } else { self.expelled() };
         self.log(
             Level::Info,
             format!("key {} is not of this node's cluster: it begins anew with it", key.fingerprint()),
@@ -452,7 +452,7 @@ impl Membership {
         self.rollout = Rollout::default();
         self.legacy.imports = Vec::new();
         self.contacts.clear();
-        self.queue_imports(refused, None);
+        self.queue_imports(expulsions, None);
         self.ledger_changed();
     }
 
@@ -466,7 +466,10 @@ impl Membership {
 
     /// The keyring of this node's gossip, the primary key first.
     fn ring(&self) -> &[Secret] {
-        self.rollout.unsaved.as_ref().map_or(&self.saved_ring, std::slice::from_ref)
+        match &self.rollout.unsaved {
+            Some(key) => std::slice::from_ref(key),
+            None => &self.saved_ring,
+        }
     }
 
     /// The key with which this node's gossip encrypts.

@@ -132,56 +132,64 @@ impl Membership {
     /// `barred` with the identities whose key is superseded.
     pub(super) fn record_joins(&mut self) {
         if self.observed.values().any(|seen| !seen.checked) {
-            let own_keys = self.own_keys();
-            // The roster accepts every key of the keyring, so holders of a foreign key in it must be barred, too. The
-            // cluster's own keys are tried first.
-            let mut ring = self.ring().to_vec();
-            ring.sort_by_key(|key| !own_keys.contains(key.id()));
+            self.check_observations();
+        }
+        self.store_live_members();
+    }
 
-            let mut joins = Vec::new();
-            let mut holders = BTreeMap::new();
-            let present = self.live_originals();
+    /// Compares the members of gossip with the ledger: signs the missing joins, and updates `barred`.
+    fn check_observations(&mut self) {
+        let own_keys = self.own_keys();
+        // The roster accepts every key of the keyring, so holders of a foreign key in it must be barred, too. The
+        // cluster's own keys are tried first.
+        let mut ring = self.ring().to_vec();
+        ring.sort_by_key(|key| !own_keys.contains(key.id()));
 
-            for (name, seen) in &mut self.observed {
-                let may_join = |node: &&NodeId| is_name(name) && (seen.is_alive() || !self.stored.is_forgotten(node));
-                let Some(node) = seen.node.as_ref().filter(may_join) else {
-                    seen.checked = true;
-                    continue;
-                };
-                let known =
-                    self.ledger.is_member(node) && self.ledger.join_of(node).is_some_and(|join| join.name == *name);
-                if known && !seen.checked {
-                    self.storage.outdated |= self.ledger.follow_address(node, &seen.tags);
-                }
+        let mut joins = Vec::new();
+        let mut holders = BTreeMap::new();
+        let present = self.live_originals();
 
-                // A clone of a live member gets no join, which would replace the member's name and address.
-                if !known && present.contains(node) {
-                    continue;
-                }
-                if !known && let Some((record, key)) = seen.proof(name, &ring) {
-                    let is_new = !seen.checked && own_keys.contains(key.id());
-                    if is_new {
-                        joins.push(Statement::join(key, &record, &seen.tags));
-                    }
-                    holders.insert(record.node_id, record.key);
-                }
+        for (name, seen) in &mut self.observed {
+            let may_join = |node: &&NodeId| is_name(name) && (seen.is_alive() || !self.stored.is_forgotten(node));
+            let Some(node) = seen.node.as_ref().filter(may_join) else {
                 seen.checked = true;
+                continue;
+            };
+            let known = self.ledger.is_member(node) && self.ledger.join_of(node).is_some_and(|join| join.name == *name);
+            if known && !seen.checked {
+                self.storage.outdated |= self.ledger.follow_address(node, &seen.tags);
             }
 
-            let mut is_renewed = false;
-            for join in &joins {
-                is_renewed |= self.ledger.renew_join(join);
+            // A clone of a live member gets no join, which would replace the member's name and address.
+            if !known && present.contains(node) {
+                continue;
             }
-            if self.ledger.merge(joins, None, self.now.unix()).changed || is_renewed {
-                self.ledger_changed();
+            if !known && let Some((record, key)) = seen.proof(name, &ring) {
+                let is_new = !seen.checked && own_keys.contains(key.id());
+                if is_new {
+                    joins.push(Statement::join(key, &record, &seen.tags));
+                }
+                holders.insert(record.node_id, record.key);
             }
-
-            holders.extend(self.ledger.omitted().map(|join| (join.node.clone(), join.wireguard)));
-            // Without a barrier no key is superseded, and a join is missing only because the ledger is full.
-            holders.retain(|node, _| self.ledger.is_rekeyed() && self.ledger.join_of(node).is_none());
-            self.barred = holders;
+            seen.checked = true;
         }
 
+        let mut is_renewed = false;
+        for join in &joins {
+            is_renewed |= self.ledger.renew_join(join);
+        }
+        if self.ledger.merge(joins, None, self.now.unix()).changed || is_renewed {
+            self.ledger_changed();
+        }
+
+        holders.extend(self.ledger.omitted().map(|join| (join.node.clone(), join.wireguard)));
+        // Without a barrier no key is superseded, and a join is missing only because the ledger is full.
+        holders.retain(|node, _| self.ledger.is_rekeyed() && self.ledger.join_of(node).is_none());
+        self.barred = holders;
+    }
+
+    /// Stores the gossip address of each live identity, and whether each live member is a legacy node.
+    fn store_live_members(&mut self) {
         for (name, seen) in self.observed.iter().filter(|(_, seen)| seen.is_alive()) {
             let join = seen.node.as_ref().and_then(|node| self.ledger.join_of(node));
             if let Some(join) = join.filter(|join| join.name == *name && self.ledger.is_member(&join.node)) {
@@ -221,10 +229,16 @@ impl Membership {
             return;
         }
         for (name, seen) in &mut self.observed {
-            let is_excluded = |node: &NodeId| self.ledger.is_expelled(node) || self.barred.contains_key(node);
-            let is_named = || self.ledger.rekeying().any(|(_, barrier)| barrier.expelled_name() == Some(name));
-            // A member without an identity is recognised by its name.
-            if seen.status == Status::Failed && !seen.pruned && seen.node.as_ref().map_or_else(is_named, is_excluded) {
+            if seen.status != Status::Failed || seen.pruned {
+                continue;
+            }
+
+            let is_excluded = match &seen.node {
+                Some(node) => self.ledger.is_expelled(node) || self.barred.contains_key(node),
+                // A member without an identity is recognised by its name.
+                None => self.ledger.rekeying().any(|(_, barrier)| barrier.expelled_name() == Some(name)),
+            };
+            if is_excluded {
                 seen.pruned = true;
                 self.actions.push_back(Action::Forget(name.clone()));
             }

@@ -90,7 +90,9 @@ impl Membership {
 
         if self.reached(self.recovery.round_due) {
             self.recovery.round_due = self.now.boot() + ROUND_INTERVAL;
+            // Only schedules the pass for the next round.
             self.reached(self.recovery.round_due);
+
             // The peers come from gossip, because their joins may be among the lost statements.
             let peers: Vec<(WgKey, SocketAddr)> = self
                 .observed
@@ -107,7 +109,9 @@ impl Membership {
 
     /// Whether the ledger selects the key in use or a later one. A member that was offline supplies only earlier ones.
     fn has_current_target(&self) -> bool {
-        let Some(((_, target), key)) = self.ledger.target().zip(self.target_key()) else { return false };
+        let Some((_, target)) = self.ledger.target() else { return false };
+        let Some(key) = self.target_key() else { return false };
+
         let has_later_statement = self.ledger.entries().any(|(_, entry)| match &entry.statement.body {
             Body::Key(new) => new.key == *self.primary().id() && new.number > target.number,
             _ => false,

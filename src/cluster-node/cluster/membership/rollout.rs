@@ -96,8 +96,10 @@ impl Membership {
 
     /// Why the statements or the key are not on the disk.
     pub(super) fn unsaved_cause(&self) -> Option<&str> {
-        let keyring = self.rollout.unsaved.as_ref().and(self.rollout.unsaved_cause.as_deref());
-        self.storage.failure.as_ref().map(|(cause, _)| cause.as_str()).or(keyring)
+        if let Some((cause, _)) = &self.storage.failure {
+            return Some(cause.as_str());
+        }
+        if self.rollout.unsaved.is_some() { self.rollout.unsaved_cause.as_deref() } else { None }
     }
 
     /// Resets the timers and the exchanges if the ledger's target has changed.
@@ -152,7 +154,7 @@ impl Membership {
             return self.keep_settled();
         }
 
-        let Some((target, key)) = self.ledger.target().zip(self.target_key()) else {
+        let (Some((digest, new)), Some(key)) = (self.ledger.target(), self.target_key()) else {
             let wait = if self.ledger.target().is_some() { KEY_WAIT } else { Duration::ZERO };
             if self.is_turn(self.rollout.since + wait) {
                 self.sign_new_key();
@@ -160,7 +162,6 @@ impl Membership {
             return;
         };
 
-        let (digest, new) = target;
         let key = key.clone();
         let is_superseded = |other: &KeyId| other != key.id() && !self.ledger.superseding(other).is_empty();
         let adopted = new.adopted;
@@ -186,13 +187,12 @@ impl Membership {
 
     /// Whether the switch must wait: another member keeps the old key for legacy nodes, or no member has reported yet.
     fn is_held(&mut self) -> bool {
-        let holds = self.contacts.held_until().is_some_and(|until| !self.reached(until));
-        let is_author = self.ledger.target().is_some_and(|(_, new)| new.author == *self.own_id());
-        let is_synced = self.contacts.synced || self.contacts.peers.values().any(|contact| contact.report.is_some());
-        if holds {
+        if self.contacts.held_until().is_some_and(|until| !self.reached(until)) {
             return true;
         }
 
+        let is_author = self.ledger.target().is_some_and(|(_, new)| new.author == *self.own_id());
+        let is_synced = self.contacts.synced || self.contacts.peers.values().any(|contact| contact.report.is_some());
         let may_switch = is_synced || (is_author && !self.is_alone()) || self.has_started();
         !may_switch
     }
@@ -324,8 +324,9 @@ impl Membership {
                 self.rollout.accepted = None;
                 return self.ring_changed();
             }
-            (_, unsaved) => {
-                let cause = if let KeySet::Unsaved(cause) = unsaved { Some(cause) } else { None };
+            // Gossip uses the key, but the keyring file or the ledger could not be written.
+            (_, answer) => {
+                let cause = if let KeySet::Unsaved(cause) = answer { Some(cause) } else { None };
                 if let Some(cause) = &cause
                     && self.rollout.unsaved.is_none()
                 {

@@ -273,12 +273,12 @@ impl Statement {
         let node = record.node_id.clone();
         let name = record.name.clone();
         let body = Body::Join(Join { key: key.id().clone(), node, wireguard: record.key, name });
-        let record = tags
+        let kept_tags = tags
             .iter()
             .filter(|(tag, value)| TAGS.contains(&tag.as_str()) || (*tag == TAG && *value == TAG_VALUE))
             .map(|(tag, value)| (tag.clone(), value.clone()))
             .collect();
-        Statement { signature: Bytes(key.sign(&body.signed_bytes())), body, record }
+        Statement { signature: Bytes(key.sign(&body.signed_bytes())), body, record: kept_tags }
     }
 
     /// The same join, signed with another cluster key; `None` if the statement is not a join.
@@ -314,6 +314,7 @@ impl Statement {
             return None;
         }
 
+        // The signed tags are the new ones; `TAG` stays as it was at the join.
         let signed = tags.iter().filter(|(tag, _)| TAGS.contains(&tag.as_str()));
         let record = signed.chain(self.record.get_key_value(TAG)).map(|(tag, value)| (tag.clone(), value.clone()));
         let moved = Statement { record: record.collect(), ..self.clone() };

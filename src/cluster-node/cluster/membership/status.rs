@@ -19,7 +19,7 @@ const PEER_INFO_TTL: Duration = Duration::from_secs(120);
 /// How long `status` reports an invalidated expulsion.
 const INVALID_EXPULSION_TTL: Duration = Duration::from_hours(24);
 /// The ledger is reported as full when less than this is left for joins and rotations.
-const RESERVE_BYTES: usize = 64 << 10;
+const RESERVE_BYTES: usize = 64 * 1024;
 
 /// The message for a full ledger. A node compacts only its own statements.
 pub(super) const FULL: &str = "the record of this cluster's members is full: upgrade every node, expel those that are \
@@ -275,7 +275,6 @@ impl Membership {
             .flat_map(|barrier| &barrier.expels)
             .filter(|one| self.ledger.is_member(&one.node_id));
 
-        let superseded = self.contacts.superseded.as_ref().filter(|(_, at)| is_fresh(at) && self.is_settled());
         let own = self.own_id();
         let standing = if let Some(expulsion) = self.expelled().of(own) {
             Standing::Expelled { by: expulsion.by.clone() }
@@ -284,8 +283,13 @@ impl Membership {
             && !self.stored.damaged
         {
             Standing::Superseded { says: self.name_of(&barrier.author) }
+        } else if let Some((target, at)) = &self.contacts.superseded
+            && is_fresh(at)
+            && self.is_settled()
+        {
+            Standing::Superseded { says: target.clone() }
         } else {
-            superseded.map_or(Standing::Member, |(target, _)| Standing::Superseded { says: target.clone() })
+            Standing::Member
         };
 
         let needs_bridge = |key| self.contacts.peers.get(&key).is_some_and(|contact| contact.needs_bridge);
@@ -324,8 +328,14 @@ impl Membership {
         } else {
             Some("it does not answer".to_owned())
         };
-        let own = if is_held && cause.is_none() { Wait::Older { nodes: Vec::new() } } else { Wait::Gossip { cause } };
-        Some(self.legacy_wait().unwrap_or(own))
+
+        if let Some(wait) = self.legacy_wait() {
+            Some(wait)
+        } else if is_held && cause.is_none() {
+            Some(Wait::Older { nodes: Vec::new() })
+        } else {
+            Some(Wait::Gossip { cause })
+        }
     }
 
     /// The hosts of all known identities, expelled ones included, except those of legacy members. A key mismatch with

@@ -138,22 +138,17 @@ impl Stored {
     /// The state of a new node with this key.
     pub fn new(key: Secret) -> Stored {
         let former = BTreeSet::from([key.fingerprint()]);
-        let addresses = BTreeMap::new();
-        let settled = None;
-        let next = None;
-        let statements = Vec::new();
-        let guests = GuestLedger::default();
 
         Stored {
             version: VERSION,
             key,
-            settled,
-            next,
+            settled: None,
+            next: None,
             former,
             contested: false,
-            addresses,
-            statements,
-            guests,
+            addresses: BTreeMap::new(),
+            statements: Vec::new(),
+            guests: GuestLedger::default(),
             left: BTreeSet::new(),
             damaged: false,
             legacy: LegacyPast::default(),
@@ -204,9 +199,10 @@ impl Stored {
             base::bail!("it is of version {}, not {VERSION}", stored.version);
         }
 
-        // The bytes before the last checksum field, and the rest; `None` if the file has no checksum.
-        let summed = positions(bytes, CHECKSUM).next_back().and_then(|at| bytes.split_at_checked(at));
-        if summed.is_some_and(|(content, rest)| field(rest, "checksum") != Some(Digest::of([content]))) {
+        if let Some(checksum_at) = positions(bytes, CHECKSUM).next_back()
+            && let Some((content, rest)) = bytes.split_at_checked(checksum_at)
+            && field(rest, "checksum") != Some(Digest::of([content]))
+        {
             return Err("its checksum is wrong".into());
         }
         // A file of version 0.1.0 has no checksum, but it has the fingerprint of its key.

@@ -70,10 +70,11 @@ impl Membership {
         summary.knows.retain(|node| !expels.contains_key(node) || self.has_signed(node));
 
         for (digest, barrier) in replaced() {
+            summary.accepts.insert(*digest);
             // A replaced summary passes on the digests of the statements that it has replaced.
-            let inherited =
-                barrier.accepts.iter().filter(|one| barrier.is_summary() && self.ledger.entry(one).is_none());
-            summary.accepts.extend(inherited.chain([digest]));
+            if barrier.is_summary() {
+                summary.accepts.extend(barrier.accepts.iter().filter(|one| self.ledger.entry(one).is_none()));
+            }
             summary.exposes.extend(barrier.exposes.iter().cloned());
         }
         for (digest, new) in self.ledger.new_keys().filter(|(_, new)| new.author == *self.own_id()) {
@@ -144,7 +145,7 @@ impl Membership {
 
     /// Whether a member runs a version that drops no statement.
     pub(super) fn has_older_member(&self) -> bool {
-        !self.ledger.members().all(|join| self.takes_summaries(&join.node))
+        self.ledger.members().any(|join| !self.takes_summaries(&join.node))
     }
 
     /// Whether the version of this member drops the statements that a summary replaces.
@@ -158,9 +159,9 @@ impl Membership {
         let seen = self.live_peers().map(|peer| (peer.node, peer.seen.takes_summaries));
         // A copy of a node may run another version. The older version then counts, so it is collected last.
         let (current, older): (Vec<_>, Vec<_>) = seen.partition(|(_, takes)| *takes);
-        let mut seen: BTreeMap<&NodeId, bool> = current.into_iter().chain(older).collect();
-        seen.retain(|node, takes| *takes != self.takes_summaries(node));
-        let changed: Vec<(NodeId, bool)> = seen.into_iter().map(|(node, takes)| (node.clone(), takes)).collect();
+        let mut by_node: BTreeMap<&NodeId, bool> = current.into_iter().chain(older).collect();
+        by_node.retain(|node, takes| *takes != self.takes_summaries(node));
+        let changed: Vec<(NodeId, bool)> = by_node.into_iter().map(|(node, takes)| (node.clone(), takes)).collect();
         self.storage.outdated |= !changed.is_empty();
         self.stored.takes_summaries.extend(changed);
     }

@@ -125,8 +125,11 @@ impl Node {
 
 /// Four nodes that have all met each other.
 fn four() -> [Node; 4] {
-    [1, 2, 3, 4]
-        .map(|seed| Node::new(seed, &[1, 2, 3, 4].into_iter().filter(|other| *other != seed).collect::<Vec<_>>()))
+    let seeds: [u8; 4] = [1, 2, 3, 4];
+    seeds.map(|seed| {
+        let others: Vec<u8> = seeds.into_iter().filter(|other| *other != seed).collect();
+        Node::new(seed, &others)
+    })
 }
 
 #[test]
@@ -179,7 +182,9 @@ fn a_changed_statement_is_not_authentic() {
         let mut changed = statement.clone();
         match &mut changed.body {
             Body::Join(join) => join.wireguard = identity(9).wireguard_key(),
-            Body::Barrier(barrier) => drop(barrier.knows.insert(identity(9).node_id().clone())),
+            Body::Barrier(barrier) => {
+                barrier.knows.insert(identity(9).node_id().clone());
+            }
             Body::Key(new) => new.key = key(9).id().clone(),
         }
         assert!(!changed.is_authentic(), "{changed:?}");
@@ -276,7 +281,7 @@ fn a_node_that_rotates_before_it_has_met_its_cluster_excludes_no_member() {
 }
 
 #[test]
-fn a_key_that_came_by_two_rotations_of_an_older_node_is_the_clusters() {
+fn a_key_is_adopted_after_two_rotations_by_a_legacy_node() {
     let mut one = Node::new(1, &[2]);
     // The keyrings during two rotations by Serf's steps: from key 7 to 8, and then to 9.
     for ring in [&[7, 8][..], &[8], &[8, 9], &[9]] {
@@ -342,7 +347,7 @@ fn a_clone_of_a_live_member_does_not_replace_it() {
 }
 
 #[test]
-fn the_removal_of_a_copy_that_has_taken_the_name_does_not_hit_the_original() {
+fn removing_an_identity_is_refused_while_it_is_alive_under_two_names() {
     let mut one = Node::new(1, &[2]);
     let named = |name: &str, generation| member(&Record { generation, ..record(&identity(2), name) }, &identity(2));
     let show = |one: &mut Node, others: &[Member]| {
@@ -361,7 +366,7 @@ fn the_removal_of_a_copy_that_has_taken_the_name_does_not_hit_the_original() {
 }
 
 #[test]
-fn a_name_stands_for_every_identity_that_had_it_last() {
+fn expelling_a_name_expels_every_identity_whose_latest_name_it_is() {
     let mut one = Node::new(1, &[2]);
     let named = |seed: u8, name: &str, generation: u64| {
         let record = Record { generation, ..record(&identity(seed), name) };
@@ -406,7 +411,7 @@ fn a_full_ledger_refuses_a_rotation_and_still_takes_an_expulsion() {
 }
 
 #[test]
-fn a_message_is_for_one_node_and_one_purpose() {
+fn a_message_is_bound_to_its_receiver_and_kind_and_a_probe_to_its_key_and_nonce() {
     let from = identity(1);
     let to = identity(2);
     let message = Message { nonce: Bytes([1; 32]), have: BTreeSet::new(), statements: Vec::new(), report: None };

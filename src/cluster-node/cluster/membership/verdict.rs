@@ -89,8 +89,8 @@ pub(super) fn supported(
     }
 }
 
-/// The statements that come after one of the `refused` barriers, where that barrier omits their signer or has the same
-/// signer. A member that has moved to another cluster with the same first key has signed them in that cluster.
+/// The statements that a member has signed in another cluster with the same first key. Such a statement comes after
+/// one of the `refused` barriers, and that barrier either omits the statement's author or has the same author.
 pub(super) fn admitted_after(bodies: &Bodies<'_>, refused: &BTreeSet<Digest>) -> BTreeSet<Digest> {
     let refused: Vec<_> = refused.iter().filter_map(|digest| Some((digest, barrier(bodies, digest)?))).collect();
     let mut foreign = BTreeSet::new();
@@ -155,8 +155,15 @@ struct Support<'a> {
 
 impl<'a> Support<'a> {
     fn empty(bodies: &'a Bodies<'a>) -> Support<'a> {
-        let (expelling, known, joined) = Default::default();
-        Support { bodies, barriers: Vec::new(), expelling, anchors: None, known, joined, chosen: BTreeMap::new() }
+        Support {
+            bodies,
+            barriers: Vec::new(),
+            expelling: BTreeMap::new(),
+            anchors: None,
+            known: BTreeSet::new(),
+            joined: BTreeSet::new(),
+            chosen: BTreeMap::new(),
+        }
     }
 
     /// Whether the statement is supported. If so, its facts are recorded for the next statements.
@@ -263,7 +270,7 @@ impl<'a> Support<'a> {
 
     /// Whether `node` is authorized to sign the statement `digest`.
     fn may_sign(&self, node: &NodeId, digest: &Digest) -> bool {
-        let allows = |(own, barrier): &(Digest, &Barrier)| own == digest || barrier.accepts.contains(digest);
+        let allows = |(id, barrier): &(Digest, &Barrier)| id == digest || barrier.accepts.contains(digest);
         self.joined.contains(node) && self.expelling.get(node).into_iter().flatten().all(allows)
     }
 }

@@ -50,7 +50,11 @@ impl Pathfinder {
     /// Whether a ping may be sent to `peer` now. A ping on a tunnel with a session may use the reserve, and a ping on a
     /// path that has just answered needs no budget.
     pub(super) fn may_ping(&mut self, now: Time, peer: Ipv4Addr) -> bool {
-        let Some(link) = self.links.get(&peer).filter(|link| !link.has_answered()) else { return true };
+        let Some(link) = self.links.get(&peer) else { return true };
+        if link.has_answered() {
+            return true;
+        }
+
         let has_tunnel = link.is_direct() && link.session.is_some();
         self.is_within_budget(now, peer, if has_tunnel { RESERVE } else { 0 })
     }
@@ -61,6 +65,7 @@ impl Pathfinder {
         if !excess.is_zero() {
             self.budget.first_waiting.get_or_insert(peer);
         }
+        // The message is due as soon as the bucket has refilled by the excess.
         self.reached(now, now + excess)
     }
 }

@@ -36,7 +36,11 @@ impl Pathfinder {
         }
 
         self.poll_device(now, MIN_POLL_INTERVAL.max(times(POLL_INTERVAL_PER_PEER, self.links.len() as u64)));
-        let Some(link) = self.links.get_mut(&relay).filter(|link| link.flow.is_unanswered) else { return };
+        let Some(link) = self.links.get_mut(&relay) else { return };
+        if !link.flow.is_unanswered {
+            return;
+        }
+
         let needs_ping = link.flow.pinged_at.is_none() && link.pings == 0;
         let pinged_at = *link.flow.pinged_at.get_or_insert(now);
         let attempts = link.flow.attempts;
@@ -54,6 +58,7 @@ impl Pathfinder {
         // If only the first ping was lost, this pong ends the stall before any note is answered.
         self.send_ping(now, relay);
         let forwarded = self.links.iter().filter(|(_, link)| link.route.via == Some(relay) && link.is_alive());
+        // Each attempt asks the next group of standbys, and the first group again after the last.
         let carriers = standbys.chunks(CARRIERS_PER_ATTEMPT).cycle().nth(attempts as usize).unwrap_or_default();
         for peer in forwarded.map(|(peer, _)| *peer).collect::<Vec<_>>() {
             for carrier in carriers {

@@ -213,9 +213,13 @@ impl Link {
 
     /// The peer's endpoint, if gossip shows the peer at another address, which this node may not reach.
     pub fn diverted(&self) -> Option<SocketAddr> {
-        let gossip = self.peer.announced().gossip;
-        let other = self.last_endpoint.filter(|at| gossip.is_some_and(|gossip| gossip.ip() != at.ip()));
-        other.or_else(|| self.translated())
+        if let Some(endpoint) = self.last_endpoint
+            && let Some(gossip) = self.peer.announced().gossip
+            && gossip.ip() != endpoint.ip()
+        {
+            return Some(endpoint);
+        }
+        self.translated()
     }
 
     /// The peer's last endpoint, if the peer is behind NAT. That is so if it does not announce the endpoint's address,

@@ -83,7 +83,8 @@ impl Message {
         };
 
         // The first byte has the three flags in its lowest bits, and the kind above them.
-        let mut bytes = vec![flags.iter().fold(kind, |bits, flag| bits << 1 | u8::from(*flag))];
+        let head = flags.iter().fold(kind, |bits, flag| bits << 1 | u8::from(*flag));
+        let mut bytes = vec![head];
         if let Some(Note { peer, route, tag, .. }) = note {
             let via = route.via.unwrap_or(Ipv4Addr::UNSPECIFIED);
             bytes.extend([peer.octets(), via.octets(), route.epoch.to_be_bytes()].as_flattened());
@@ -104,18 +105,22 @@ impl Message {
     /// Decodes a datagram; `None` if it is not a message of this version.
     pub fn decode(bytes: &[u8]) -> Option<Message> {
         let (head, rest) = bytes.split_first()?;
-        let [first, second, third] = [4, 2, 1].map(|bit| head & bit != 0);
-        let beat = || Some(Heartbeat { watches: first, takes_gossip: second, misses: third, seen_at: endpoint(rest)? });
-        let note = || decode_note(rest, [first, second, third]);
+        let kind = head >> 3;
+        let flags = [0b100, 0b010, 0b001].map(|bit| head & bit != 0);
 
-        match head >> 3 {
-            1 => beat().map(Message::Ping),
-            2 => beat().map(Message::Pong),
-            3 => note().map(Message::Carry),
-            4 => note().map(Message::Carried),
+        match kind {
+            1 => decode_heartbeat(rest, flags).map(Message::Ping),
+            2 => decode_heartbeat(rest, flags).map(Message::Pong),
+            3 => decode_note(rest, flags).map(Message::Carry),
+            4 => decode_note(rest, flags).map(Message::Carried),
             _ => None,
         }
     }
+}
+
+/// Decodes the bytes of a ping or a pong after the first byte, which has the flags.
+fn decode_heartbeat(bytes: &[u8], [watches, takes_gossip, misses]: [bool; 3]) -> Option<Heartbeat> {
+    Some(Heartbeat { watches, takes_gossip, misses, seen_at: endpoint(bytes)? })
 }
 
 /// Decodes the bytes of a note after the first byte, which has the flags.
@@ -172,7 +177,9 @@ mod tests {
         let mut decoded = 0;
 
         // Every first byte at every length reaches each branch, because the rest has no structure.
-        for (head, length) in (0..=u8::MAX).flat_map(|head| (0..2 * MAX_MESSAGE_BYTES).map(move |at| (head, at))) {
+        for (head, length) in
+            (0..=u8::MAX).flat_map(|head| (0..2 * MAX_MESSAGE_BYTES).map(move |length| (head, length)))
+        {
             let mut bytes = vec![head; length];
             rng.fill(bytes.get_mut(1..).unwrap_or_default());
             if let Some(message) = Message::decode(&bytes) {

@@ -164,7 +164,7 @@ impl Pathfinder {
             });
 
             let known = link.endpoints();
-            let announcements = link.session_announcements();
+            let announcements_before = link.session_announcements();
             let has_rebooted = link.peer.boot_id() != peer.boot_id();
             link.peer = peer.clone();
             // The pings that a peer has missed while it rebooted say nothing about its new tunnel.
@@ -185,7 +185,7 @@ impl Pathfinder {
             }
             // The peer has withdrawn an announcement of its session's endpoint, so it has moved. The pings that it has
             // missed at its old address say nothing about the new one.
-            if link.is_direct() && link.answers_pings && link.session_announcements() < announcements {
+            if link.is_direct() && link.answers_pings && link.session_announcements() < announcements_before {
                 link.moved_at = Some(now.boot());
                 link.pings = 0;
                 link.recheck = None;
@@ -378,8 +378,10 @@ impl Pathfinder {
         // Only a relay has more than the two addresses of its own.
         for relay in device.peers.iter().filter(|peer| peer.allowed.len() > 2) {
             let Some((&via, _)) = self.links.iter().find(|(_, link)| link.key() == relay.key) else { continue };
-            for address in new.iter().filter(|new| **new != via && relay.allowed.contains(&((**new).into(), 32))) {
-                self.set_route(now.boot(), *address, Route { epoch: 0, via: Some(via) });
+            for &address in new {
+                if address != via && relay.allowed.contains(&(address.into(), 32)) {
+                    self.set_route(now.boot(), address, Route { epoch: 0, via: Some(via) });
+                }
             }
         }
     }

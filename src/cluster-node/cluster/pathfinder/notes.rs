@@ -37,7 +37,10 @@ const RESOLVE_INTERVAL: Duration = Duration::from_secs(30);
 impl Pathfinder {
     /// Begins, continues or ends the search for a path to a living peer.
     pub(super) fn search(&mut self, now: Time, address: Ipv4Addr, pace: Pace) {
-        let Some(link) = self.links.get_mut(&address).filter(|link| link.moved_at.is_none()) else { return };
+        let Some(link) = self.links.get_mut(&address) else { return };
+        if link.moved_at.is_some() {
+            return;
+        }
         if !link.is_alive() || !link.is_down(now) {
             // The search is kept while a new route has yet to answer. If that route fails too, the outage still counts
             // from its beginning.
@@ -116,9 +119,10 @@ impl Pathfinder {
         let mut able: Vec<_> = self.links.iter().filter(|(at, link)| **at != to && link.can_carry(now)).collect();
         able.sort_by_key(|(_, link)| (!link.is_relay, link.translated().is_some(), !link.is_outside()));
         let Some((first, others)) = able.split_first() else { return Vec::new() };
-        let mut turns = others.chunks(CARRIERS_PER_ATTEMPT - 1);
-        let turn = turns.nth(attempts as usize % turns.len().max(1)).unwrap_or_default();
-        std::iter::once(first).chain(turn).map(|(address, _)| **address).collect()
+        let mut groups = others.chunks(CARRIERS_PER_ATTEMPT - 1);
+        let turn = attempts as usize % groups.len().max(1);
+        let group = groups.nth(turn).unwrap_or_default();
+        std::iter::once(first).chain(group).map(|(address, _)| **address).collect()
     }
 
     /// Sends a note through the relay of the path, or else through the last carrier.
@@ -207,8 +211,9 @@ impl Pathfinder {
         let is_avoided = link.avoided.iter().any(|(relay, _)| *relay == carrier) && !is_last_resort;
         // Giving up the direct tunnel to a relay ends all routes through it, so that takes several attempts of the
         // search.
-        let is_overdue = link.search.is_some_and(|search| !link.is_relay || search.attempts > ATTEMPTS_BEFORE_FALLBACK);
-        let needs_relay = is_stalled || (is_overdue && link.is_down(now));
+        let has_searched_enough =
+            link.search.is_some_and(|search| !link.is_relay || search.attempts > ATTEMPTS_BEFORE_FALLBACK);
+        let needs_relay = is_stalled || (has_searched_enough && link.is_down(now));
         // A note that does not ask is the answer to one of this node's.
         let is_sought = !note.asks && needs_relay;
         let both_have_session = note.has_session && link.session.is_some();

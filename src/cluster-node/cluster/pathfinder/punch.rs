@@ -102,7 +102,9 @@ impl Pathfinder {
         if let Some(endpoint) = link.session {
             // The peer drops the session when it joins the round, and its own handshakes may not get through. So this
             // node repeats its handshake if the peer keeps reporting no session.
-            link.punch.denials += u32::from(!note.has_session);
+            if !note.has_session {
+                link.punch.denials += 1;
+            }
             if link.punch.denials >= MAX_DENIALS {
                 self.reset(note.peer, Some(endpoint));
             }
@@ -114,7 +116,10 @@ impl Pathfinder {
     /// Sends handshakes to the peer's public endpoint. The announced ones are probed, for a peer on the same network.
     fn begin_round(&mut self, now: Time, address: Ipv4Addr) {
         let Some(link) = self.links.get_mut(&address) else { return };
-        link.punch.rounds = link.punch.rounds.saturating_add(u32::from(link.punch.until.is_none()));
+        // A round that starts over is not counted twice.
+        if link.punch.until.is_none() {
+            link.punch.rounds = link.punch.rounds.saturating_add(1);
+        }
         link.punch.until = Some(now + ROUND_DURATION);
         link.punch.due = now + NOTE_INTERVAL;
         let endpoint = link.punch.seen_at.or(link.peer.endpoint());
@@ -149,11 +154,16 @@ impl Pathfinder {
 /// nodes compute the same pause, and other pairs a different one.
 fn pause(rounds: u32, ends: [Ipv4Addr; 2]) -> Duration {
     // The pause quadruples with each round.
-    let pause = backoff(MIN_PAUSE, 2 * rounds.saturating_sub(1).min(8), MAX_PAUSE);
+    let doublings = 2 * rounds.saturating_sub(1).min(8);
+    let full = backoff(MIN_PAUSE, doublings, MAX_PAUSE);
+    if full <= MAX_COMMON_PAUSE {
+        return full;
+    }
+
     // The shortening is `jitter` 256ths of a third of the pause.
     let jitter = u64::from(ends[0].to_bits() ^ ends[1].to_bits()) % 256;
-    let shortening = divided(times(divided(pause, 3), jitter), 256);
-    if pause > MAX_COMMON_PAUSE { pause.saturating_sub(shortening) } else { pause }
+    let shortening = divided(times(divided(full, 3), jitter), 256);
+    full.saturating_sub(shortening)
 }
 
 #[cfg(test)]

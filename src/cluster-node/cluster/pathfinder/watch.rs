@@ -109,7 +109,11 @@ impl Pathfinder {
 
     /// Whether this node has seen for itself that the direct tunnel does not work. If not, it tests the tunnel.
     pub(super) fn confirms_failure(&mut self, now: Time, address: Ipv4Addr) -> bool {
-        let Some(link) = self.links.get_mut(&address).filter(|link| link.moved_at.is_none()) else { return false };
+        let Some(link) = self.links.get_mut(&address) else { return false };
+        if link.moved_at.is_some() {
+            return false;
+        }
+
         link.recheck.take_if(|recheck| now >= recheck.due + RECHECK_LIFETIME);
         if link.is_down(now) {
             return true;
@@ -147,10 +151,12 @@ impl Pathfinder {
         }
 
         let was_silent = link.is_broken() || (link.session.is_none() && link.is_direct());
-        // While only the peer pings, nothing measures the delay, and a queue that is gone must not count for ever. So
-        // each ping halves the delay.
-        link.delay = if is_ping { divided(link.delay, 2) } else { now.since(link.asked_at).min(MAX_RETRY_DELAY) };
-        if !is_ping {
+        if is_ping {
+            // While only the peer pings, nothing measures the delay, and a queue that is gone must not count for ever.
+            // So each ping halves the delay.
+            link.delay = divided(link.delay, 2);
+        } else {
+            link.delay = now.since(link.asked_at).min(MAX_RETRY_DELAY);
             link.recheck = None;
             // The pong may be that of the first of several pings.
             if let Some(repeats) = link.pings.checked_sub(1) {

@@ -55,9 +55,11 @@ impl Reconciler {
     pub(super) fn check_device(&mut self) {
         let now = self.now.boot();
         let is_wanted_for_guests = std::mem::take(&mut self.guests.check_wanted);
-        if !is_wanted_for_guests && now < self.device.schedule.due && self.device.is_open {
+        let needs_check = is_wanted_for_guests || now >= self.device.schedule.due || !self.device.is_open;
+        if !needs_check {
             return;
         }
+
         self.turn.check_started = Some(now);
         // k3s may have joined its cluster since the last check.
         self.actions.push_back(Action::ReadK3sTag);

@@ -74,8 +74,8 @@ impl Reconciler {
         self.pending.turn = true;
     }
 
-    /// Queues the next action that the guests need, and returns whether there is one. Unwanted peers go first, then the
-    /// rules are loaded, and then peers are added.
+    /// Queues the next action that the guests need, and returns whether there is one. First unwanted peers are removed,
+    /// then the rules are loaded, and then peers are added.
     pub(super) fn follow_guests(&mut self) -> bool {
         if !self.guests.has_rules || !self.device.is_open {
             return false;
@@ -109,7 +109,7 @@ impl Reconciler {
 
         if operations.is_empty() {
             let missing = wanted.iter().filter(|(key, _)| peers.iter().all(|peer| peer.key != **key));
-            operations.extend(missing.map(|(key, address)| Operation::Add(peer(*key, *address))));
+            operations.extend(missing.map(|(key, address)| Operation::Add(guest_spec(*key, *address))));
         }
         if !operations.is_empty() {
             // If the write fails, the device is closed, and is read again before the next one.
@@ -157,6 +157,6 @@ fn is_as_wanted(peer: &ObservedPeer, wanted: &BTreeMap<WgKey, Ipv4Addr>) -> bool
 }
 
 /// The peer of a guest. It has no keepalive, because a node must not keep calling a laptop that has gone.
-fn peer(key: WgKey, address: Ipv4Addr) -> PeerSpec {
+fn guest_spec(key: WgKey, address: Ipv4Addr) -> PeerSpec {
     PeerSpec { key, endpoint: None, allowed: vec![(address.into(), 32)], keepalive: 0, psk: Psk::none() }
 }

@@ -40,14 +40,19 @@ pub struct Lost {
 impl History {
     /// Records a membership, with which `roster` has been updated.
     pub(super) fn record_members(&mut self, roster: &Roster, alone: bool, now: Now) {
-        let since =
-            |name: &String| (name.clone(), self.peer_since.get(name).copied().unwrap_or(now.whole_seconds().unix()));
-        self.peer_since = roster.verified().map(|peer| since(&peer.record().name)).collect();
-        if alone && roster.verified().any(|peer| peer.status() == Status::Failed) {
-            self.lost_all_at = Some(now.whole_seconds().boot());
+        let now = now.whole_seconds();
+        let mut peer_since = BTreeMap::new();
+        for peer in roster.verified() {
+            let name = &peer.record().name;
+            peer_since.insert(name.clone(), self.peer_since.get(name).copied().unwrap_or(now.unix()));
         }
-        self.alone_since = if alone { self.alone_since.or(Some(now.whole_seconds().boot())) } else { None };
-        self.last_reply = Some(now.whole_seconds().boot());
+        self.peer_since = peer_since;
+
+        if alone && roster.verified().any(|peer| peer.status() == Status::Failed) {
+            self.lost_all_at = Some(now.boot());
+        }
+        self.alone_since = if alone { self.alone_since.or(Some(now.boot())) } else { None };
+        self.last_reply = Some(now.boot());
         self.silent_since = None;
     }
 

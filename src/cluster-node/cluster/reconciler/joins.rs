@@ -70,7 +70,7 @@ impl Joins {
         members: &[Member],
     ) -> Option<Vec<String>> {
         let stored = self.seeds.as_deref().unwrap_or_default();
-        let address = |member: &Member| SocketAddr::new(member.addr, member.port).to_string();
+        let address_of = |member: &Member| SocketAddr::new(member.addr, member.port).to_string();
         let expelled: BTreeSet<&str> = roster
             .refused()
             .filter(|(_, refusal)| matches!(refusal, Refusal::Expelled | Refusal::Superseded))
@@ -90,14 +90,14 @@ impl Joins {
         };
 
         let answers = |member: &&Member| member.status == Status::Alive && roster.is_verified(&member.name);
-        let alive: Vec<String> = members.iter().filter(|it| answers(it) && !is_unfit(it)).map(address).collect();
+        let alive: Vec<String> = members.iter().filter(|it| answers(it) && !is_unfit(it)).map(address_of).collect();
         let seeds = if alive.is_empty() {
-            let unfit: BTreeSet<String> = members.iter().filter(is_unfit).map(address).collect();
+            let unfit: BTreeSet<String> = members.iter().filter(is_unfit).map(address_of).collect();
             stored.iter().filter(|address| !unfit.contains(*address)).cloned().collect()
         } else {
             let has_left = |member: &Member| matches!(member.status, Status::Leaving | Status::Left);
             let gone = members.iter().filter(|member| has_left(member) || is_unfit(member));
-            remembered(own, alive, stored, &gone.map(address).collect())
+            remembered(own, alive, stored, &gone.map(address_of).collect())
         };
 
         (seeds != stored).then_some(seeds)
@@ -105,9 +105,10 @@ impl Joins {
 
     /// The stored seeds without the `abandoned` ones; `None` if none of those is stored.
     pub(super) fn seeds_without(&self, abandoned: &BTreeSet<SocketAddr>) -> Option<Vec<String>> {
-        let stays = |seed: &String| !seed.parse().is_ok_and(|at: SocketAddr| abandoned.contains(&at));
-        let seeds = self.seeds.as_ref().filter(|seeds| !seeds.iter().all(stays))?;
-        Some(seeds.iter().filter(|seed| stays(seed)).cloned().collect())
+        let stored = self.seeds.as_ref()?;
+        let is_abandoned = |seed: &String| seed.parse().is_ok_and(|at: SocketAddr| abandoned.contains(&at));
+        let kept: Vec<String> = stored.iter().filter(|seed| !is_abandoned(seed)).cloned().collect();
+        if kept.len() < stored.len() { Some(kept) } else { None }
     }
 
     /// Queues the joins that are due for the node `own`. A node that is alone joins all targets. Every node seeks the

@@ -22,8 +22,8 @@ impl Reconciler {
             }
             let Some(digest) = member.tags.get(expelled::TAG) else { continue };
 
-            let is_new = self.own.expelled.should_fetch(digest) && self.fetched.values().all(|(old, _)| old != digest);
-            if is_new && self.roster.is_verified(&member.name) {
+            let was_fetched = self.fetched.values().any(|(fetched, _)| fetched == digest);
+            if self.own.expelled.should_fetch(digest) && !was_fetched && self.roster.is_verified(&member.name) {
                 self.fetched.insert(member.name.clone(), (digest.clone(), now));
                 self.actions.push_back(Action::FetchExpelled(member.name.clone()));
                 return;

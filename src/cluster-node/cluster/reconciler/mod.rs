@@ -391,6 +391,7 @@ impl Reconciler {
     /// Queues the actions that read the inputs of a turn.
     fn begin_turn(&mut self) -> Step {
         let Pending { members, files, keys, .. } = self.pending;
+        // `keys` stays pending for a later step.
         self.pending = Pending { keys, ..Pending::default() };
         self.turn = Turn { new_members: members, ..Turn::default() };
 
@@ -414,12 +415,12 @@ impl Reconciler {
 
         let own = self.own.identity.node_id();
         let sightings = &mut self.joins.sightings;
-        let missing = sightings.missing().len();
+        let missing_before = sightings.missing().len();
         let now = self.now.whole_seconds().unix();
         if sightings.update(own, self.own.subnet, &self.membership, &self.roster, members, now) {
             self.actions.push_back(Action::StoreSightings);
         }
-        let has_changed = self.turn.new_members || sightings.missing().len() != missing;
+        let has_changed = self.turn.new_members || sightings.missing().len() != missing_before;
         if has_changed || self.joins.due.is_some_and(|due| due <= self.now.boot()) {
             self.joins.translated = self.pathfinder.translated_addresses().collect();
             self.joins.plan(&self.own.name, self.own.subnet, members, self.discovery.port, self.now, &mut self.actions);

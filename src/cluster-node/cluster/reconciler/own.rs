@@ -71,10 +71,14 @@ impl OwnRecord {
         if record::fits(&tags, membership::TAG, membership::TAG_VALUE) {
             tags.insert(membership::TAG.to_owned(), membership::TAG_VALUE.to_owned());
         }
-        if let Some(mark) = k3s_tags.etcd.clone().filter(|mark| record::fits(&tags, k3s_policy::restore::TAG, mark)) {
+        if let Some(mark) = k3s_tags.etcd.clone()
+            && record::fits(&tags, k3s_policy::restore::TAG, &mark)
+        {
             tags.insert(k3s_policy::restore::TAG.to_owned(), mark);
         }
-        if let Some(digest) = self.expelled.digest().filter(|digest| record::fits(&tags, expelled::TAG, digest)) {
+        if let Some(digest) = self.expelled.digest()
+            && record::fits(&tags, expelled::TAG, &digest)
+        {
             tags.insert(expelled::TAG.to_owned(), digest);
         }
 

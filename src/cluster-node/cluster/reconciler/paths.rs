@@ -25,8 +25,9 @@ impl Reconciler {
     }
 
     pub(super) fn set_host(&mut self, host: Host) {
-        let before = std::mem::replace(&mut self.host, host).lans;
-        if self.host.lans.iter().any(|address| !before.contains(address)) {
+        let has_new_address = host.lans.iter().any(|address| !self.host.lans.contains(address));
+        self.host = host;
+        if has_new_address {
             self.pathfinder.host_moved(self.now.boot());
         }
     }

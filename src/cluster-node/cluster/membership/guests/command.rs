@@ -49,8 +49,8 @@ impl Membership {
         let address = self.guest_address(key, mesh, earlier.map(|one| one.address)).ok_or(GuestRefusal::NoAddress)?;
         let services = services.or(earlier.and_then(|one| one.services));
 
-        let kept =
-            if via.is_none() && endpoint.is_none() { earlier.and_then(|one| self.kept_entries(one)) } else { None };
+        let keeps_gateway = via.is_none() && endpoint.is_none();
+        let kept = if keeps_gateway { earlier.and_then(|one| self.kept_entries(one)) } else { None };
         let (nodes, endpoint) = match kept {
             Some(kept) => kept,
             None => (self.choose_entries(via.as_deref(), endpoint.is_some())?, endpoint),
@@ -62,7 +62,8 @@ impl Membership {
         let at_ms = self.now.unix().millis().max(earlier.map_or(0, |one| one.at_ms.saturating_add(1)));
         let mut statements = self.removals(&name);
         let guest = Guest { author, joined_with, at_ms, name, key, key_made_by, address, services, entries, endpoint };
-        statements.extend([Change::Add(guest.clone()).sign(&self.identity)]);
+        let (digest, addition) = Change::Add(guest.clone()).sign(&self.identity);
+        statements.insert(digest, addition);
 
         self.restate_own_key(&guest.joined_with);
         self.publish_guests(statements);
@@ -105,7 +106,8 @@ impl Membership {
         self.survey_guests();
     }
 
-    /// The first address of the guest with this key that no member and no other guest has.
+    /// An address for the guest with this key that no member and no other guest has: its `earlier` one if possible, or
+    /// else the first free one in the sequence that follows from the key.
     fn guest_address(&self, key: WgKey, mesh: Subnet, earlier: Option<Ipv4Addr>) -> Option<Ipv4Addr> {
         let joined = self.ledger.members().filter_map(|join| self.ledger.statement_of(&join.node)?.record());
         let listed = self.observed.iter().filter_map(|(name, seen)| seen.signed_record(name));

@@ -58,7 +58,7 @@ impl Scope {
                 if is_local || is_carrier_nat { Scope::Private } else { Scope::PublicIpv4 }
             }
             // Global unicast addresses are in 2000::/3.
-            IpAddr::V6(address) if address.segments()[0] >> 13 == 1 => Scope::GlobalIpv6,
+            IpAddr::V6(address) if matches!(address.segments(), [0x2000..=0x3fff, ..]) => Scope::GlobalIpv6,
             IpAddr::V6(_) => Scope::Private,
         }
     }
@@ -73,11 +73,13 @@ impl EntryNode {
     /// Whether a guest that reaches `gateway` can be expected to reach this node, too: it is public, or in the same
     /// private /24.
     fn is_reached_with(&self, gateway: &EntryNode) -> bool {
-        match (self.endpoint.ip(), gateway.endpoint.ip()) {
-            _ if Scope::of(&self.endpoint) == Scope::PublicIpv4 => true,
-            (IpAddr::V4(own), IpAddr::V4(other)) => own != other && own.to_bits() >> 8 == other.to_bits() >> 8,
-            _ => false,
+        if Scope::of(&self.endpoint) == Scope::PublicIpv4 {
+            return true;
         }
+
+        let (IpAddr::V4(own), IpAddr::V4(other)) = (self.endpoint.ip(), gateway.endpoint.ip()) else { return false };
+        let is_same_subnet = own.to_bits() >> 8 == other.to_bits() >> 8;
+        is_same_subnet && own != other
     }
 }
 
@@ -136,11 +138,10 @@ impl Membership {
             )
         });
 
-        let gateway = nodes
-            .first()
-            .filter(|first| via.is_none_or(|via| first.name == via))
-            .cloned()
-            .ok_or_else(|| GuestRefusal::NoGateway(via.unwrap_or(&self.name).to_owned()))?;
+        let gateway = match nodes.first() {
+            Some(first) if via.is_none_or(|via| first.name == via) => first.clone(),
+            _ => return Err(GuestRefusal::NoGateway(via.unwrap_or(&self.name).to_owned())),
+        };
 
         // A public node can connect two sites with the same private subnet, so an equal /24 then proves no common LAN.
         let is_one_lan = !has_endpoint && nodes.iter().all(EntryNode::is_private);

@@ -177,7 +177,7 @@ impl GuestLedger {
     }
 
     /// The statements that are sent to other nodes: those in `valid`.
-    pub(super) fn shared(&self, valid: &BTreeSet<Digest>) -> impl Iterator<Item = (&Digest, &Signed)> {
+    pub(super) fn valid_statements(&self, valid: &BTreeSet<Digest>) -> impl Iterator<Item = (&Digest, &Signed)> {
         self.statements.iter().filter(move |(digest, _)| valid.contains(digest))
     }
 
@@ -192,8 +192,8 @@ impl GuestLedger {
 
     /// Drops the statements that `ledger` has made obsolete, and returns the digests of the valid ones.
     pub(super) fn settle(&mut self, ledger: &Ledger) -> BTreeSet<Digest> {
-        // Invalid removals are normally kept: one becomes valid again if the expulsion of its author is invalidated.
         let removed = self.removed(ledger);
+        // Invalid removals are normally kept: one becomes valid again if the expulsion of its author is invalidated.
         // They are dropped only when space is short: an expelled node can have signed any number.
         let has_room = self.statements.len() < MAX_STATEMENTS;
         self.statements.retain(|digest, one| match one.change {
@@ -260,8 +260,7 @@ impl GuestLedger {
 /// The digest of a sorted set of statements; `None` if it is empty.
 pub(super) fn state_of<'a>(digests: impl Iterator<Item = &'a Digest>) -> Option<Digest> {
     let mut parts = digests.map(|digest| &digest.0[..]).peekable();
-    parts.peek()?;
-    Some(Digest::of(parts))
+    if parts.peek().is_some() { Some(Digest::of(parts)) } else { None }
 }
 
 /// Whether `text` has only the characters of `HOST[:PORT]`. The advice for a renewal puts it into a command.

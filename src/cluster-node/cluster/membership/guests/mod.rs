@@ -128,7 +128,7 @@ impl Membership {
     pub(super) fn evaluate_guests(&mut self) {
         self.guests.valid = self.stored.guests.settle(&self.ledger);
         let guests = &self.stored.guests;
-        let state = ledger::state_of(guests.shared(&self.guests.valid).map(|(digest, _)| digest));
+        let state = ledger::state_of(guests.valid_statements(&self.guests.valid).map(|(digest, _)| digest));
         let changed = self.guests.state != state;
         self.guests.state = state;
 

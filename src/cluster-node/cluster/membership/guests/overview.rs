@@ -194,11 +194,14 @@ impl Membership {
 
     /// The additions, except an invalid one with the name of a valid one: `guest remove` would remove both.
     pub(super) fn listed_guests(&self) -> impl Iterator<Item = (&Digest, &Guest)> {
-        let all = || self.stored.guests.additions();
-        let is_valid = |digest| self.guests.valid.contains(digest);
-        all().filter(move |(digest, guest)| {
-            is_valid(*digest) || !all().any(|(at, other)| other.name == guest.name && is_valid(at))
-        })
+        self.stored
+            .guests
+            .additions()
+            .filter(move |(digest, guest)| self.guests.valid.contains(*digest) || !self.has_valid_guest(&guest.name))
+    }
+
+    fn has_valid_guest(&self, name: &str) -> bool {
+        self.stored.guests.additions().any(|(digest, guest)| guest.name == name && self.guests.valid.contains(digest))
     }
 
     /// Whether `node` is another live node, whose version admits no guest.
@@ -237,7 +240,7 @@ impl Membership {
             key: guest.key,
             services: guest.services.is_some(),
             via: gateway.map(|node| self.name_of(node)),
-            endpoint: gateway.and(guest.endpoint.clone()),
+            endpoint: if gateway.is_some() { guest.endpoint.clone() } else { None },
         })
     }
 

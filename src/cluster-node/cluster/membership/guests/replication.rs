@@ -68,7 +68,10 @@ impl Membership {
     pub(in crate::membership) fn guest_report(&self, to: WgKey) -> GuestReport {
         let guests = &self.stored.guests;
         GuestReport {
-            statements: guests.shared(&self.guests.valid).map(|(digest, one)| (*digest, one.clone())).collect(),
+            statements: guests
+                .valid_statements(&self.guests.valid)
+                .map(|(digest, one)| (*digest, one.clone()))
+                .collect(),
             handshakes: guests.handshakes.clone(),
             joined_endpoints: self.guests.joined_endpoints.clone(),
             survey: self.guests.peers.get(&to).is_some_and(|peer| peer.is_surveyed),
@@ -100,17 +103,21 @@ impl Membership {
         self.record_handshakes(&handshakes);
         self.guests.check_wanted |= survey && !self.stored.guests.is_empty();
 
-        // The member has answered the survey if it has read its device since the survey began. That is not needed if it
-        // has no guests, or if it is in no guest's file and has read its device since the guests last changed.
+        // The survey waits until the member has read its device since the survey began.
         let is_fresh =
             checked_ago_ms.is_some_and(|ago_ms| ago_ms <= millis(self.now.boot().since(self.guests.surveyed_at)));
-        let is_done = is_fresh || state.is_none() || (checked_ago_ms.is_some() && !self.is_entry(from));
+        // A member is exempt if it has no guests, or if it is in no guest's file and has read its device since the
+        // guests last changed.
+        let is_exempt = state.is_none() || (checked_ago_ms.is_some() && !self.is_entry(from));
+
         let peer = self.guests.peers.entry(from).or_default();
         peer.state = state;
         peer.has_guests = Some(true);
         peer.failure = failure;
         peer.joined_endpoints = joined_endpoints;
-        peer.is_surveyed &= !is_done;
+        if is_fresh || is_exempt {
+            peer.is_surveyed = false;
+        }
 
         // An agent checks its device right after the first request, so the second one need not wait for the backoff.
         if peer.is_surveyed && !peer.is_asked_again {

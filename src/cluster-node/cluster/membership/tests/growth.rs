@@ -48,7 +48,9 @@ impl Host {
 impl Network {
     fn new(count: usize) -> Network {
         let mut network = Network { hosts: Vec::new(), started: 0, now_ms: 0 };
-        (0..count).for_each(|_| drop(network.add(false)));
+        for _ in 0..count {
+            network.add(false);
+        }
         network.pass(10);
         network
     }
@@ -90,8 +92,18 @@ impl Network {
                 let own = &mut self.node(at).0;
                 own.set_members(own.now, Some(&members));
             }
-            // Repeats until no node has an action. `count` makes every node run in each round.
-            while (0..self.hosts.len()).filter(|at| self.perform(*at)).count() > 0 {}
+            self.run_until_idle();
+        }
+    }
+
+    /// Performs the actions of all nodes, round after round, until no node has any.
+    fn run_until_idle(&mut self) {
+        let mut is_busy = true;
+        while is_busy {
+            is_busy = false;
+            for at in 0..self.hosts.len() {
+                is_busy |= self.perform(at);
+            }
         }
     }
 
@@ -175,7 +187,7 @@ impl Network {
 
 /// Each round has five ephemeral nodes, an expulsion and a rotation. `RECORD_ROUNDS` is their number.
 #[test]
-fn a_cluster_outlasts_its_past_and_a_node_that_was_off_throughout_returns() {
+fn the_ledger_stays_small_under_churn_and_a_node_that_was_off_throughout_returns() {
     let rounds: usize = option_env!("RECORD_ROUNDS").map_or(14, |text| text.parse().unwrap());
     let mut network = Network::new(5);
     network.hosts[4].side = 1;
@@ -186,7 +198,7 @@ fn a_cluster_outlasts_its_past_and_a_node_that_was_off_throughout_returns() {
         // of them.
         let mut passing: Vec<NodeId> = (0..6).map(|index| network.add(index < 5)).collect();
         let at = round % 2;
-        let other = passing.remove(5);
+        let permanent = passing.remove(5);
         for mut host in network.hosts.split_off(5) {
             let member = &mut network.hosts[at];
             let own = &mut host.node.at(network.now_ms).0;
@@ -198,10 +210,10 @@ fn a_cluster_outlasts_its_past_and_a_node_that_was_off_throughout_returns() {
             }
         }
 
-        assert!(!network.node(at).0.forget(&other));
-        assert_eq!(network.node(at).expel(other.as_str()), Ok(1));
+        assert!(!network.node(at).0.forget(&permanent));
+        assert_eq!(network.node(at).expel(permanent.as_str()), Ok(1));
         network.pass(1);
-        expelled.insert(other);
+        expelled.insert(permanent);
         assert!(passing.iter().all(|node| (0..4).all(|at| network.node(at).0.forget(node))));
         network.rotate(at, 1);
     }
@@ -238,8 +250,8 @@ fn a_node_returns_through_summaries_after_all_members_that_it_knew_are_expelled(
     network.rotate(0, 16);
     // The returning node and the last member have never met, so the member is given the node's address.
     let node = network.node(1).0.own_id().clone();
-    let address = &network.hosts[1].member;
-    let address = SocketAddr::new(address.addr, address.port);
+    let listed = &network.hosts[1].member;
+    let address = SocketAddr::new(listed.addr, listed.port);
     network.node(0).0.stored.addresses.insert(node, address);
     network.assert_members(&[0, 1]);
 
@@ -292,6 +304,7 @@ fn a_summary_loses_no_guest_that_was_added_on_the_other_side_of_a_partition() {
     assert_eq!([0, 1, 2].map(|at| network.node(at).0.guests_by(|_| true).len()), [4; 3]);
 }
 
+/// An expelled node's summary keeps its earlier expulsion valid, and does not make its later one valid.
 #[test]
 fn a_summary_by_a_stolen_node_neither_withdraws_its_timely_expulsion_nor_saves_its_late_one() {
     let mut network = Network::new(5);
@@ -603,7 +616,7 @@ fn a_ledger_that_keeps_replaced_barriers_gets_the_same_key_and_members() {
 }
 
 #[test]
-fn the_hour_of_an_ephemeral_node_outlasts_a_restart() {
+fn the_timeout_for_an_absent_ephemeral_node_survives_a_restart() {
     let mut network = Network::new(1);
     network.add(true);
     network.pass(3);
@@ -646,7 +659,8 @@ fn a_member_that_was_off_forgets_no_ephemeral_node_early() {
 #[test]
 fn a_member_that_is_cut_off_for_hours_leaves_no_live_ephemeral_node_out() {
     let mut network = Network::new(2);
-    (0..2).for_each(|_| drop(network.add(true)));
+    network.add(true);
+    network.add(true);
     network.pass(3);
 
     network.hosts[1].side = 1;
@@ -668,7 +682,8 @@ fn a_member_that_is_cut_off_for_hours_leaves_no_live_ephemeral_node_out() {
 #[test]
 fn an_older_member_brings_back_no_forgotten_node() {
     let mut network = Network::new(2);
-    let [first, last] = [(); 2].map(|()| network.add(true));
+    let first = network.add(true);
+    let last = network.add(true);
     network.hosts[1].install("1");
     network.pass(3);
     let older = network.hosts.split_off(1).remove(0).node;
@@ -690,7 +705,10 @@ fn a_new_node_does_not_end_the_recovery_of_the_member_through_which_it_joins() {
     network.rotate(0, 1);
     network.hosts[1].side = 1;
 
-    network.restart(0, |stored| (stored.statements, stored.damaged) = (Vec::new(), true));
+    network.restart(0, |stored| {
+        stored.statements = Vec::new();
+        stored.damaged = true;
+    });
     network.add(false);
     network.pass(15);
 
@@ -727,7 +745,7 @@ fn a_lost_expulsion_does_not_make_a_new_node_give_a_key_to_the_expelled_one() {
 }
 
 #[test]
-fn a_forgotten_node_returns_only_in_person() {
+fn a_forgotten_node_returns_by_reconnecting_and_not_through_the_ledger_of_a_peer() {
     let mut network = Network::new(2);
     let node = network.add(true);
     network.pass(3);
@@ -747,6 +765,7 @@ fn a_forgotten_node_returns_only_in_person() {
     assert!(!network.node(0).0.is_ephemeral(&node));
 }
 
+/// A forged ephemeral mark does not get a permanent member forgotten.
 #[test]
 fn a_member_is_not_forgotten_on_the_word_of_another() {
     let mut network = Network::new(3);
@@ -915,7 +934,7 @@ fn an_expelled_node_in_gossip_blocks_no_rotation_after_a_summary() {
 }
 
 #[test]
-fn a_key_changes_only_among_most_of_the_members_that_stay() {
+fn a_key_change_needs_a_majority_of_the_remaining_permanent_members() {
     // Runs a command on node0, and once more if that node first has to ask the other members.
     let run = |network: &mut Network, command: Command| {
         let first = network.node(0).0.execute(command.clone());
@@ -940,7 +959,7 @@ fn a_key_changes_only_among_most_of_the_members_that_stay() {
 }
 
 #[test]
-fn a_member_that_has_left_is_excused_only_by_a_node_with_peers() {
+fn members_that_have_left_count_as_absent_only_on_a_node_without_live_peers() {
     let mut node = Node::new(1, &[2, 3, 4]);
     // Each row has the status of node2, and the number of members that then count as absent.
     for (second, absent) in [(Status::Alive, 0), (Status::Failed, 3)] {
@@ -983,7 +1002,7 @@ fn a_new_node_learns_the_present_address_of_an_absent_member() {
 }
 
 #[test]
-fn a_node_that_was_paused_or_off_does_not_trust_what_it_knew() {
+fn an_isolated_node_refuses_an_expulsion_after_a_pause_or_a_reboot() {
     for has_rebooted in [false, true] {
         let mut network = Network::new(if has_rebooted { 2 } else { 3 });
         network.hosts[0].side = 1;
@@ -1002,7 +1021,7 @@ fn a_node_that_was_paused_or_off_does_not_trust_what_it_knew() {
 }
 
 #[test]
-fn a_member_that_was_off_follows_a_stranger_whose_summary_has_dropped_all_that_it_knew() {
+fn a_member_that_was_off_rejoins_through_the_summary_of_a_member_that_it_never_met() {
     let mut network = Network::new(2);
     network.hosts[1].side = 1;
     network.add(false);

@@ -189,7 +189,7 @@ fn an_expelled_node_removes_no_guest_through_a_node_that_was_away() {
 }
 
 #[test]
-fn a_review_says_that_the_thief_is_admitted_and_advises_the_replacement_first() {
+fn the_review_of_a_guest_added_by_an_expelled_node_advises_replacing_it_before_removing_it() {
     for key_made_here in [true, false] {
         let mut nodes = public::<3>();
         nodes[2].add(GuestRequest { key_made_here, ..request("laptop", 21) }).unwrap();
@@ -247,7 +247,7 @@ fn a_node_whose_port_seems_closed_is_in_a_file_only_on_request() {
 }
 
 #[test]
-fn a_peer_that_was_rolled_back_is_named_until_the_file_is_renewed() {
+fn a_guest_whose_peer_was_rolled_back_needs_a_review_until_it_is_renewed() {
     let [mut one, mut two] = public();
     one.add(request("laptop", 21)).unwrap();
     assert_eq!(one.concerns(), []);
@@ -319,7 +319,7 @@ fn a_guest_gets_no_answer_and_adds_no_guest() {
 }
 
 #[test]
-fn a_changed_guest_is_not_taken() {
+fn an_addition_with_a_forged_key_is_refused() {
     let [mut one, mut two] = public();
     one.add(request("laptop", 21)).unwrap();
     let text = one.message_to(&two).to_string();
@@ -368,13 +368,8 @@ fn the_gateway_is_the_node_that_is_reached_from_the_most_places() {
     assert_eq!(nodes.iter().map(|node| node.name.as_str()).collect::<Vec<_>>(), ["node1", "node3"]);
 
     let [mut home, _] = cluster(["192.168.1.10", "192.168.1.11"]);
-    assert_eq!(
-        home.add(GuestRequest { endpoint: Some("home.example".to_owned()), ..request("laptop", 21) })
-            .unwrap()
-            .nodes
-            .len(),
-        1
-    );
+    let with_endpoint = GuestRequest { endpoint: Some("home.example".to_owned()), ..request("laptop", 21) };
+    assert_eq!(home.add(with_endpoint).unwrap().nodes.len(), 1);
 }
 
 #[test]
@@ -391,10 +386,11 @@ fn a_server_behind_one_to_one_nat_is_the_gateway_at_the_address_by_which_it_was_
 }
 
 #[test]
-fn the_file_sends_the_mesh_to_the_gateway() {
+fn the_file_routes_the_mesh_through_the_gateway() {
     let [mut one, _] = public();
     let profile = one.add(GuestRequest { services: "10.43.0.0/16".parse().ok(), ..request("laptop", 21) }).unwrap();
-    let (address, [first, second]) = (profile.guest.address, &profile.nodes[..]) else { panic!("{profile:?}") };
+    let address = profile.guest.address;
+    let [first, second] = &profile.nodes[..] else { panic!("{profile:?}") };
     let expected = format!(
         "[Interface]\nPrivateKey = KEY\nAddress = {address}/32\nMTU = 1280\n\n\
          [Peer]\n# node1\nPublicKey = {}\nEndpoint = 192.0.2.1:51820\nAllowedIPs = 10.42.0.0/16, 10.43.0.0/16\n\
