@@ -69,7 +69,10 @@ impl<'a> Question<'a> {
     /// peer's answer to this request.
     pub(crate) async fn ask<T: DeserializeOwned>(&self, socket: SocketAddr, kind: u8) -> Result<Option<T>, NoResponse> {
         let bytes = direct::send(socket, &self.sealed).await?;
-        let answer = open(kind, self.own, &bytes).filter(|(from, it)| *from == self.peer && it.nonce == self.nonce);
-        Ok(answer.map(|(_, envelope)| envelope.body))
+        let Some((from, envelope)) = open::<T>(kind, self.own, &bytes) else { return Ok(None) };
+        if from != self.peer || envelope.nonce != self.nonce {
+            return Ok(None);
+        }
+        Ok(Some(envelope.body))
     }
 }

@@ -60,13 +60,13 @@ pub struct Own {
 /// closed.
 pub async fn follow(own: Own, mut detours: watch::Receiver<Tags>, out: Sender<Event>) {
     let mut delay = MIN_RECONNECT_DELAY;
-    let mut logged = false;
+    let mut is_loss_reported = false;
     let mut restarted_for = None;
     while !out.is_closed() {
         let error = match subscribe(&own).await {
             Ok(client) => {
-                if logged {
-                    logged = false;
+                if is_loss_reported {
+                    is_loss_reported = false;
                     info!("gossip at {} answers", own.rpc);
                 }
                 delay = MIN_RECONNECT_DELAY;
@@ -80,8 +80,8 @@ pub async fn follow(own: Own, mut detours: watch::Receiver<Tags>, out: Sender<Ev
             Err(error) => error,
         };
 
-        if !logged {
-            logged = true;
+        if !is_loss_reported {
+            is_loss_reported = true;
             info!("waiting for gossip at {}: {error}; the peers stay as they are", own.rpc);
             drop(out.send(Event::GossipLost).await);
         }
@@ -150,7 +150,10 @@ async fn set_detours(own: &Own, detours: &mut watch::Receiver<Tags>) {
     loop {
         let wanted = detours.borrow_and_update().clone();
         let sent = async { Client::connect(&own.rpc, &own.password).await?.detour(&wanted).await }.await;
-        if sent.is_err_and(|error| !matches!(error, Error::Rejected(_))) {
+
+        // A rejected request is not repeated until the detours change.
+        let must_retry = sent.is_err_and(|error| !matches!(error, Error::Rejected(_)));
+        if must_retry {
             sleep(MAX_RECONNECT_DELAY).await;
         } else if detours.changed().await.is_err() {
             return;
@@ -173,8 +176,8 @@ async fn announce_tags(client: &mut Client, own: &Own, members: &[Member]) -> Re
             membership::TAG,
             membership::EPHEMERAL_TAG,
             expelled::TAG,
+            mesh::other_addresses::TAG,
         ])
-        .chain([mesh::other_addresses::TAG])
         .filter(|tag| me.tags.contains_key(*tag) && !tags.contains_key(*tag))
         .collect();
 

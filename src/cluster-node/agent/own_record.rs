@@ -118,11 +118,11 @@ pub(super) fn discovery(node: &Node) -> Discovery {
 /// none: gossip would not start, or would announce an unreachable address. The supervisor then tries again, because an
 /// interface may get its address late.
 fn advertised(node: &Node) -> Result<IpAddr, Failure> {
-    let configured = node.config.discovery.advertised_address();
-    if let Some(address) = configured.filter(|address| node.subnet.contains(*address)) {
+    if let Some(address) = node.config.discovery.advertised_address() {
+        if !node.subnet.contains(address) {
+            return Ok(address);
+        }
         warn!("unable to announce {address}: it is inside the mesh's own subnet {}; choosing another one", node.subnet);
-    } else if let Some(address) = configured {
-        return Ok(address);
     }
 
     let address = reachable(&node.config, node.subnet).ok_or_else(|| no_address(node))?;

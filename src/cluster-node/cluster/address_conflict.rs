@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn those_that_meet_at_one_address_part_in_one_round() {
+    fn three_nodes_with_one_address_resolve_the_conflict_in_one_round() {
         let subnet: Subnet = "10.99.0.0/27".parse().unwrap();
         let mut by_address: BTreeMap<Ipv4Addr, Vec<u32>> = BTreeMap::new();
         let mut contests = 0;
@@ -138,12 +138,11 @@ mod tests {
                 let seen: BTreeMap<&str, Ipv4Addr> =
                     node.roster.verified().map(|peer| (peer.record().name.as_str(), peer.record().address)).collect();
                 assert_eq!(seen.len(), 6, "{:?}", node.roster.refused().collect::<Vec<_>>());
-                assert!(
-                    nodes
-                        .iter()
-                        .zip(&all)
-                        .all(|(other, at)| seen.get(&*other.record.name).is_none_or(|seen| seen == at))
-                );
+                for (other, at) in nodes.iter().zip(&all) {
+                    if let Some(seen_at) = seen.get(&*other.record.name) {
+                        assert_eq!(seen_at, at);
+                    }
+                }
             }
         }
     }

@@ -179,7 +179,7 @@ impl Comparison {
         Some(format!(
             "unable to join the k3s cluster: the clock of this node is {} that of the server {name}, too far off to \
              accept its certificates; give both hosts a time server",
-            difference(self.own, *server)
+            describe_difference(self.own, *server)
         ))
     }
 
@@ -197,7 +197,7 @@ impl Comparison {
         if differs(&best)
             && let Some((name, _)) = self.peers.iter().find(|(_, reading)| *reading == best)
         {
-            let difference = difference(self.own, best);
+            let difference = describe_difference(self.own, best);
             let message =
                 format!("the clock of this node is {difference} that of {name}; check this host's time server");
             return Some(Finding::from_message(Severity::Warning, Kind::Clock, "offset", message));
@@ -211,7 +211,7 @@ impl Comparison {
         }
         let more = if more.is_empty() { String::new() } else { format!(", and on {}", more.join(", ")) };
 
-        let difference = difference(*reading, self.own);
+        let difference = describe_difference(*reading, self.own);
         let message =
             format!("the clock of {name} is {difference} that of this node; check the time server there{more}");
         Some(Finding::from_message(Severity::Note, Kind::Clock, "peers", message))
@@ -224,7 +224,7 @@ impl Comparison {
 }
 
 /// How `one` differs from `other`, rounded so that the text stays the same from one comparison to the next.
-fn difference(one: Reading, other: Reading) -> String {
+fn describe_difference(one: Reading, other: Reading) -> String {
     let secs = Duration::from_millis(one.unix_ms.abs_diff(other.unix_ms)).as_secs();
     // Minutes up to 90 minutes, and hours up to two days.
     let (unit_secs, unit) = match secs {
@@ -306,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn no_clocks_fight() {
+    fn random_clocks_stop_correcting_within_four_rounds() {
         let mut rng = SplitMix64(1);
         for _ in 0..3000 {
             let mut below = |limit: u64| rng.next() % limit;
@@ -346,25 +346,17 @@ mod tests {
 
     #[test]
     fn the_warning_names_the_clock_that_is_wrong() {
+        let text_on = |clocks: &[Reading], own: usize| view(clocks, own).finding().map(|finding| finding.to_string());
+
         let clocks = [clock(-3 * HOUR + 1, Hardware), clock(0, Hardware), clock(0, Hardware)];
         let own = "the clock of this node is 3 h behind that of node1; check this host's time server";
-        assert_eq!(view(&clocks, 0).finding().as_ref().map(ToString::to_string).as_deref(), Some(own));
+        assert_eq!(text_on(&clocks, 0).as_deref(), Some(own));
         let other = "the clock of node0 is 3 h behind that of this node; check the time server there";
-        assert_eq!(view(&clocks, 1).finding().as_ref().map(ToString::to_string).as_deref(), Some(other));
+        assert_eq!(text_on(&clocks, 1).as_deref(), Some(other));
 
-        assert_eq!(view(&[clock(0, Server), clock(60, Server)], 0).finding().as_ref().map(ToString::to_string), None);
-        assert!(
-            view(&[clock(0, Server), clock(61, Guess)], 0)
-                .finding()
-                .as_ref()
-                .map(ToString::to_string)
-                .is_some_and(|text| text.contains("1 min ahead"))
-        );
-        assert_eq!(
-            view(&clocks[..1], 0).finding().as_ref().map(ToString::to_string),
-            None,
-            "peers of older versions do not answer"
-        );
+        assert_eq!(text_on(&[clock(0, Server), clock(60, Server)], 0), None);
+        assert!(text_on(&[clock(0, Server), clock(61, Guess)], 0).is_some_and(|text| text.contains("1 min ahead")));
+        assert_eq!(text_on(&clocks[..1], 0), None, "peers of older versions do not answer");
     }
 
     #[test]

@@ -104,8 +104,8 @@ impl Display for PeerSummary<'_> {
         let record = self.0.record();
         write!(f, "node id {}, {}, endpoint ", record.node_id, record.address)?;
         let announced = self.0.announced();
-        let shown = announced.gossip.filter(|shown| !announced.signed.contains(shown));
-        let endpoints: Vec<String> = announced.signed.iter().chain(&shown).map(ToString::to_string).collect();
+        let unsigned = announced.gossip.filter(|endpoint| !announced.signed.contains(endpoint));
+        let endpoints: Vec<String> = announced.signed.iter().chain(&unsigned).map(ToString::to_string).collect();
         f.write_str(&endpoints.join(" or "))?;
         match self.0.gossip_address_error() {
             Some(refusal) => write!(f, "; its address in gossip is not used: {refusal}"),

@@ -49,7 +49,7 @@ mod tests {
     use mesh::peers::{Observed, ObservedPeer};
 
     #[test]
-    fn when_the_last_copy_has_gone_its_newest_record_must_be_outdone() {
+    fn the_highest_generation_of_the_copies_is_returned_once_when_the_last_has_left() {
         let own = identity(1);
         let other = identity(2);
         let copy = |name, generation| member(&Record { generation, ..record(&own, name) }, &own);
@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn a_settled_node_outdoes_a_newer_copy_at_once_and_only_then() {
+    fn only_a_settled_node_exceeds_a_newer_unsettled_copy_at_once() {
         let own = identity(1);
         let of = |generation, settled| Record { generation, settled, ..record(&own, "node1") };
         let copy = |generation, settled| member(&Record { name: "b".to_owned(), ..of(generation, settled) }, &own);
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_whose_agent_starts_anew_keeps_no_peer_of_the_device() {
+    fn a_copy_drops_the_peers_that_it_inherited_from_the_device() {
         let own = identity(1);
         let of = |name: &str, generation, settled| Record { generation, settled, ..record(&own, name) };
         let other = record(&identity(2), "node2");

@@ -6,7 +6,9 @@ use mesh::Record;
 
 /// Tracks the highest generation of the records of this node's copies, while one of them is alive.
 #[derive(Debug, Default)]
-pub struct DuplicateTracker(Option<u64>);
+pub struct DuplicateTracker {
+    highest_generation: Option<u64>,
+}
 
 impl DuplicateTracker {
     /// Updates the state from `members`, which `roster` has already verified. Returns the generation that this node's
@@ -26,10 +28,10 @@ impl DuplicateTracker {
 
         let newest = copies.iter().map(|record| record.generation).max();
         if newest.is_none() {
-            return self.0.take();
+            return self.highest_generation.take();
         }
 
-        self.0 = self.0.max(newest);
+        self.highest_generation = self.highest_generation.max(newest);
         let is_original = own.settled && copies.iter().all(|record| !record.settled);
         if is_original { newest.filter(|newest| *newest >= own.generation) } else { None }
     }

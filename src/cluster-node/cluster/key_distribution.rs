@@ -221,18 +221,18 @@ impl KeyDistribution {
     /// Fails unless every record names `key`, so that preshared keys can be derived from it.
     pub fn announced(&self, key: Fingerprint) -> Result<(), Obstacle> {
         self.installed(key)?;
-        self.every(|keys| keys.contains(&key), Obstacle::Unnamed)
+        self.require_of_all_records(|keys| keys.contains(&key), Obstacle::Unnamed)
     }
 
     /// Fails if any node has `key` as its primary: the others could no longer decrypt its messages.
     pub fn removable(&self, key: Fingerprint) -> Result<(), Obstacle> {
-        self.every(|keys| keys.first() != Some(&key), Obstacle::Used)?;
-        let own = self.primary() == Some(key);
-        if own { Err(Obstacle::Used(vec!["this node".to_owned()])) } else { Ok(()) }
+        self.require_of_all_records(|keys| keys.first() != Some(&key), Obstacle::Used)?;
+        let is_own_primary = self.primary() == Some(key);
+        if is_own_primary { Err(Obstacle::Used(vec!["this node".to_owned()])) } else { Ok(()) }
     }
 
-    /// Fails with `obstacle` if a record names keys for which `holds` is false.
-    fn every(
+    /// Fails unless `holds` is true for the keys of every record. `obstacle` gets the names of the other nodes.
+    fn require_of_all_records(
         &self,
         holds: impl Fn(&[Fingerprint]) -> bool,
         obstacle: impl Fn(Vec<String>) -> Obstacle,
@@ -312,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_that_lags_holds_a_change_up_and_one_that_never_was_does_not() {
+    fn a_lagging_record_blocks_a_step_and_a_member_without_a_record_does_not() {
         let mut lagging = distribution(&[&[1, 2], &[1, 2], &[1, 2]]);
         lagging.named.insert("node3".to_owned(), vec![key(1)]);
         assert_eq!(lagging.announced(key(2)), Err(Obstacle::Unnamed(names(&["node3"]))));

@@ -472,7 +472,7 @@ mod tests {
     use mesh::{Expulsion, Keyring, Subnet, WgKey};
 
     #[test]
-    fn a_good_member_becomes_the_peer_it_says_it_is() {
+    fn a_valid_member_becomes_a_peer_with_its_announced_key_and_addresses() {
         let other = identity(2);
         let verified = verify(&member(&record(&other, "node2"), &other), &local()).unwrap();
         let peer = verified.peer(25);
@@ -524,7 +524,7 @@ mod tests {
     }
 
     #[test]
-    fn what_would_break_this_node_stays_out() {
+    fn own_identity_and_unusable_addresses_are_refused() {
         let own = identity(1);
         let other = identity(2);
         let clone = member(&record(&own, "clone"), &own);
@@ -592,11 +592,11 @@ mod tests {
 
     #[test]
     fn an_identity_that_was_expelled_stays_out_whatever_it_shows() {
-        let thrown = identity(2);
+        let expelled = identity(2);
         let other = identity(3);
         let one = Expulsion {
-            node_id: thrown.node_id().clone(),
-            key: thrown.wireguard_key(),
+            node_id: expelled.node_id().clone(),
+            key: expelled.wireguard_key(),
             at: 1,
             by: "node1".to_owned(),
             name: "node2".to_owned(),
@@ -605,11 +605,11 @@ mod tests {
         assert!(local.expelled.add(one));
 
         let refused = Err(Refusal::Expelled);
-        assert_eq!(verify(&member(&record(&thrown, "another"), &thrown), &local), refused);
-        let with_its_key = Record { key: thrown.wireguard_key(), ..record(&other, "node3") };
+        assert_eq!(verify(&member(&record(&expelled, "another"), &expelled), &local), refused);
+        let with_its_key = Record { key: expelled.wireguard_key(), ..record(&other, "node3") };
         assert_eq!(verify(&member(&with_its_key, &other), &local), refused);
 
-        let mut outdated = member(&record(&thrown, "node2"), &thrown);
+        let mut outdated = member(&record(&expelled, "node2"), &expelled);
         Arc::make_mut(&mut outdated.tags).remove("mac");
         assert_eq!(verify(&outdated, &local), refused);
         assert!(verify(&member(&record(&other, "node3"), &other), &local).is_ok());

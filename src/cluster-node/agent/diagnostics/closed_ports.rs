@@ -33,7 +33,8 @@ pub(super) fn follow(problem: &Problem, reasons: &watch::Sender<Reasons>) {
     });
 }
 
-/// Connects to the port until that succeeds.
+/// Connects to the port until that succeeds, at most [`MAX_FAILURES`] times. From [`MIN_FAILURES`] on, `reasons` shows
+/// the port as closed.
 async fn test(port: Port, reasons: watch::Sender<Reasons>) {
     for failures in 1..=MAX_FAILURES {
         sleep(RETRY_INTERVAL).await;
@@ -46,9 +47,13 @@ async fn test(port: Port, reasons: watch::Sender<Reasons>) {
             break;
         }
         if failures == MIN_FAILURES {
-            reasons.send_modify(|reasons| reasons.ports.extend([(port.clone(), true)]));
+            reasons.send_modify(|reasons| {
+                reasons.ports.insert(port.clone(), true);
+            });
         }
     }
+
+    // The report changes only if it has listed the port as closed.
     reasons.send_if_modified(|reasons| reasons.ports.remove(&port) == Some(true));
 }
 

@@ -13,7 +13,7 @@ use network::report::Document;
 use node::{Paths, clock};
 
 /// The minimum interval between two test packets to one peer. The agent reports at least once a minute.
-const KNOCK_INTERVAL: Duration = Duration::from_secs(50);
+const TEST_PACKET_INTERVAL: Duration = Duration::from_secs(50);
 /// A finding ends this long after the last dropped packet, even if none has passed since.
 const FINDING_LIFETIME: Duration = Duration::from_secs(3600);
 
@@ -23,7 +23,7 @@ pub(crate) struct Monitor {
     drops: Drops,
     dropped_at: Time,
     /// The receiver and the time of the last test packet.
-    knocked: Option<(Ipv4Addr, Time)>,
+    last_test_packet: Option<(Ipv4Addr, Time)>,
 }
 
 impl Monitor {
@@ -64,10 +64,11 @@ impl Monitor {
         let own = document.own.address;
         let now = clock::uptime();
         let peers = document.peers.iter().filter(|peer| peer.connected).filter_map(|peer| peer.address);
+        // With the wrapping distance, the lowest address follows the highest one.
         let Some(next) = peers.min_by_key(|peer| peer.to_bits().wrapping_sub(own.to_bits())) else { return };
 
-        if self.knocked.is_none_or(|(last, at)| last != next || now >= at + KNOCK_INTERVAL) {
-            self.knocked = Some((next, now));
+        if self.last_test_packet.is_none_or(|(last, at)| last != next || now >= at + TEST_PACKET_INTERVAL) {
+            self.last_test_packet = Some((next, now));
             drop(UdpSocket::bind((own, 0)).and_then(|socket| socket.send_to(&[], (next, cluster::summary::PORT))));
         }
     }

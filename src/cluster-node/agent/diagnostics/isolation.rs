@@ -91,10 +91,13 @@ mod tests {
     use super::{Declarations, Member, Status, Time};
 
     #[test]
-    fn only_a_series_of_declarations_is_a_problem_and_it_ends() {
+    fn three_declarations_in_a_series_are_a_problem_that_expires() {
         let mut declarations = Declarations::default();
 
-        assert!([10, 11, 12, 40, 300, 330].iter().all(|now| !declarations.add(Time::from_secs(*now))));
+        // Those at 10, 11 and 12 count once, and the one at 300 begins a new series.
+        for now in [10, 11, 12, 40, 300, 330] {
+            assert!(!declarations.add(Time::from_secs(now)), "at {now}");
+        }
         assert!(declarations.add(Time::from_secs(360)));
 
         let name = "node1".to_owned();

@@ -13,6 +13,7 @@ use tokio::time::sleep;
 
 use crate::gossip_client::{MAX_RECONNECT_DELAY, Own};
 use gossip::problem::Problem;
+use isolation::Declarations;
 use mesh::NodeId;
 use namesake::Namesake;
 use node::clock;
@@ -26,8 +27,9 @@ pub async fn follow(own: Own, id: NodeId, reasons: watch::Sender<Reasons>) {
         if let Ok(mut subscription) = Problems::subscribe(&own.rpc, &own.password).await {
             // Gossip has restarted, so the other nodes were right to declare this node failed. The count starts again.
             reasons.send_if_modified(|reasons| {
-                let before = std::mem::take(&mut reasons.declarations);
-                before != reasons.declarations
+                let had_declarations = reasons.declarations != Declarations::default();
+                reasons.declarations = Declarations::default();
+                had_declarations
             });
             while let Ok(problems) = subscription.receive().await {
                 for problem in problems {

@@ -42,10 +42,12 @@ impl Namesake {
         if node == self.own {
             return false;
         }
-        self.seen.take_if(|(seen, _)| *seen != node);
-        let (_, first) = self.seen.get_or_insert((node, now));
 
-        let has_lasted = now >= *first + REPLACE_TIMEOUT;
+        // Another identity than the last one starts the timer again.
+        self.seen.take_if(|(seen, _)| *seen != node);
+        let (_, first_seen_at) = self.seen.get_or_insert((node, now));
+
+        let has_lasted = now >= *first_seen_at + REPLACE_TIMEOUT;
         let is_signed_since_start = self.started < signed && signed <= now;
         has_lasted || is_signed_since_start
     }

@@ -14,22 +14,24 @@ use network::report::tunnel_state::FIRST_HANDSHAKE_GRACE;
 pub(crate) fn correct(reasons: &mut Vec<Reason>, document: &Document, members: &[Member], port: u16, now: UnixTime) {
     let has_private_address =
         |name: &str| members.iter().any(|member| member.name == name && is_private(member.addr.to_canonical()));
-    let is_own_inside = has_private_address(&document.own.name);
+    let is_own_private = has_private_address(&document.own.name);
     let never_connected =
         document.peers.iter().filter(|peer| peer.present && peer.via.is_none() && peer.handshake.is_none());
     let is_overdue = |since: UnixTime| now >= since + FIRST_HANDSHAKE_GRACE;
     // The peers without a handshake, where exactly one of the two ends has a private address.
-    let across_nat: Vec<_> = never_connected.filter(|peer| has_private_address(&peer.name) != is_own_inside).collect();
+    let across_nat: Vec<_> = never_connected.filter(|peer| has_private_address(&peer.name) != is_own_private).collect();
 
     let text = across_nat
         .iter()
         .filter(|peer| peer.since.is_some_and(is_overdue))
-        .find_map(|peer| Some(tunnel_advice(&peer.name, peer.endpoint?, is_own_inside, port)));
+        .find_map(|peer| Some(tunnel_advice(&peer.name, peer.endpoint?, is_own_private, port)));
 
     // Where NAT is involved, gossip's advice about UDP is replaced.
     if !across_nat.is_empty() || document.own.public_address.is_some() {
         reasons.retain(|reason| reason.kind != ReasonKind::Udp);
     }
+
+    // Gossip's reasons about a peer behind NAT, at another address or behind a relay are dropped too.
     let detoured = || document.peers.iter().filter(|peer| peer.nat || peer.other_address || peer.via.is_some());
     reasons.retain(|reason| !detoured().any(|peer| reason.member.as_ref() == Some(&peer.name)));
     reasons.extend(text.map(|text| Reason::new(ReasonKind::Udp, text)));
@@ -38,13 +40,15 @@ pub(crate) fn correct(reasons: &mut Vec<Reason>, document: &Document, members: &
     // this name, or a member that is off.
     let has_other_cause = document.own.mode == "absent" || reasons.iter().any(|reason| reason.kind == ReasonKind::Name);
     let is_alive = |name: &String| members.iter().any(|member| member.name == *name && member.status == Status::Alive);
-    let is_udp_at_fault = |reason: &Reason| !has_other_cause && reason.member.as_ref().is_none_or(is_alive);
-    reasons.retain(|reason| reason.kind != ReasonKind::Udp || is_udp_at_fault(reason));
+    let is_about_absent_member = |reason: &Reason| reason.member.as_ref().is_some_and(|name| !is_alive(name));
+    let is_misleading =
+        |reason: &Reason| reason.kind == ReasonKind::Udp && (has_other_cause || is_about_absent_member(reason));
+    reasons.retain(|reason| !is_misleading(reason));
 }
 
 /// The advice for a tunnel to `name` that has never come up, where one of the two nodes is behind NAT.
-fn tunnel_advice(name: &str, endpoint: SocketAddr, is_own_inside: bool, port: u16) -> String {
-    if is_own_inside {
+fn tunnel_advice(name: &str, endpoint: SocketAddr, is_own_private: bool, port: u16) -> String {
+    if is_own_private {
         format!(
             "this node has a private address, and behind NAT it needs a tunnel to {name}, which does not answer at \
              {endpoint}: open that port for UDP"

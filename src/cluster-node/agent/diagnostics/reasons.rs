@@ -80,7 +80,7 @@ impl Reasons {
                 let member = Some(member.to_string());
                 self.reported.extract_if(.., |reason, _| reason.member == member).count() > 0
             }
-            _ => reason(problem).is_some_and(|reason| self.insert(reason, now)),
+            _ => explain(problem).is_some_and(|reason| self.insert(reason, now)),
         }
     }
 
@@ -96,7 +96,8 @@ impl Reasons {
     /// The reasons that are valid at `now`, sorted. Failed joins are included only while this node is `alone`.
     pub fn current(&self, alone: bool, now: Time) -> Vec<Reason> {
         let is_current = |(reason, reported_at): &(&Reason, &Time)| {
-            now.since(**reported_at) < REASON_LIFETIME && (alone || reason.kind < ReasonKind::Rejected)
+            let is_failed_join = matches!(reason.kind, ReasonKind::Rejected | ReasonKind::Unanswered);
+            now.since(**reported_at) < REASON_LIFETIME && (alone || !is_failed_join)
         };
         self.reported.iter().filter(is_current).map(|(reason, _)| reason.clone()).collect()
     }
@@ -107,7 +108,7 @@ const OTHER_KEY_ADVICE: &str = "give the one that is to join the key of 'node-ag
                                 that key, first run 'node-agent keys rotate' in the inviting cluster";
 
 /// Explains a problem, with its remedy. `None` if the problem is no evidence of a fault by itself.
-fn reason(problem: &Problem) -> Option<Reason> {
+fn explain(problem: &Problem) -> Option<Reason> {
     const OTHER: &str = "another node";
     Some(match problem {
         Problem::NameConflict(other) if underlay::own().contains(&other.ip().to_canonical()) => {
@@ -162,7 +163,7 @@ pub fn cause_text(cause: &Cause) -> &str {
 #[cfg(test)]
 mod tests {
     use super::{
-        Cause, JoinFailure, MAX_REASONS_PER_KIND, Problem, REASON_LIFETIME, ReasonKind, Reasons, Time, reason,
+        Cause, JoinFailure, MAX_REASONS_PER_KIND, Problem, REASON_LIFETIME, ReasonKind, Reasons, Time, explain,
     };
 
     fn unknown_key(host: u8) -> Problem {
@@ -185,11 +186,11 @@ mod tests {
             (name_conflict(), "the machine at 10.0.0.6:7946 has the same name as this one"),
             (Problem::NoUdp("node2".into()), "node2 answers gossip over TCP, but not over UDP"),
         ] {
-            assert!(reason(&problem).unwrap().text.starts_with(start), "{problem:?}");
+            assert!(explain(&problem).unwrap().text.starts_with(start), "{problem:?}");
         }
 
         // The host may be an expelled node, so the advice must not be to copy the keyring to it.
-        let other_key = reason(&unknown_key(1)).unwrap();
+        let other_key = explain(&unknown_key(1)).unwrap();
         assert_eq!(other_key.host, Some([10, 0, 0, 1].into()));
         assert!(!other_key.text.contains("keyring"), "{other_key:?}");
 
@@ -198,7 +199,7 @@ mod tests {
             (Cause::Closed, "it closes the connection; is its cluster key the same?"),
             (Cause::Other("lookup seed: no such host".to_owned()), "lookup seed: no such host"),
         ] {
-            assert_eq!(reason(&failed_join(cause)).unwrap().text, format!("unable to join seed: {text}"));
+            assert_eq!(explain(&failed_join(cause)).unwrap().text, format!("unable to join seed: {text}"));
         }
     }
 

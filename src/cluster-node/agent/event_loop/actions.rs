@@ -161,6 +161,7 @@ impl Agent<'_> {
             routed: members.and_then(|members| host_address::routed(config, *subnet, members)),
             better: members.and_then(|members| host_address::better(config, *subnet, &self.node.name, members, &lans)),
             lans,
+            // The advertised address, but only if it is configured as a name.
             named: config.discovery.advertised_name().and(config.discovery.advertised_address()),
             has_etcd: k3s::must_keep_address(self.paths, self.node),
         }
@@ -192,8 +193,8 @@ impl Agent<'_> {
     /// address.
     async fn check_device(&mut self) -> Result<Event, wg::Error> {
         self.settings = Settings::of(self.node);
-        if let (Some(changes), Some(below)) = (&mut self.changes, &self.settings.underlay) {
-            changes.watch_underlay(below);
+        if let (Some(changes), Some(underlay)) = (&mut self.changes, &self.settings.underlay) {
+            changes.watch_underlay(underlay);
         }
 
         let key = self.reconciler.local().record.key;

@@ -23,9 +23,9 @@ const WAKEUP_COUNT: u8 = 3;
 #[derive(Default)]
 pub struct Interface {
     device: Option<Device>,
-    /// Whether the last device was a kernel device. The flag survives [`Interface::release`], because the device may
-    /// fail with another error before its interface is found missing.
-    kernel: bool,
+    /// Whether the device that [`Interface::release`] has closed was a kernel device. The device may fail with another
+    /// error before its interface is found missing. A successful check clears the flag.
+    was_kernel_device: bool,
     /// Remaining device reads at which every peer is sent a packet, because this host may have a new address.
     wakeups_left: u8,
     prober: EndpointProber,
@@ -86,7 +86,7 @@ impl Interface {
             self.wakeups_left -= 1;
         }
 
-        self.kernel = false;
+        self.was_kernel_device = false;
         Ok(observed)
     }
 
@@ -122,11 +122,11 @@ impl Interface {
     /// Closes the device after an error. `absent` is true if the error was a missing interface.
     pub fn release(&mut self, absent: bool) -> DeviceFailure {
         let held = self.device.take();
-        self.kernel |= held.as_ref().is_some_and(|device| device.mode() == Mode::Kernel);
+        self.was_kernel_device |= held.as_ref().is_some_and(|device| device.mode() == Mode::Kernel);
 
-        let link_deleted = absent && self.kernel;
+        let link_deleted = absent && self.was_kernel_device;
         if absent {
-            self.kernel = false;
+            self.was_kernel_device = false;
         }
         DeviceFailure { was_open: held.is_some(), link_deleted }
     }
@@ -178,11 +178,12 @@ mod tests {
     use super::Interface;
 
     #[test]
-    fn a_link_that_failed_and_was_missed_only_then_is_lost() {
-        let mut link = Interface { kernel: true, ..Interface::default() };
+    fn a_kernel_link_found_missing_after_another_error_counts_as_deleted() {
+        let mut link = Interface { was_kernel_device: true, ..Interface::default() };
         assert!(!link.release(false).link_deleted);
         assert!(link.release(true).link_deleted);
-        // An interface that never existed is not lost.
+
+        // An interface that never existed does not count as deleted.
         let mut link = Interface::default();
         assert!(!link.release(true).link_deleted);
     }

@@ -97,7 +97,7 @@ fn serve(paths: &Paths, mut node: Node) -> Result<(), Failure> {
 
     let ended = loop {
         let setup = membership::setup(paths, &node)?;
-        let moved = match runtime.block_on(run(paths, &mut node, setup)) {
+        let relocated = match runtime.block_on(run(paths, &mut node, setup)) {
             Ok(End::Signal) => break Ok(()),
             Ok(End::Move(moved)) => own_record::relocate(paths, &mut node, *moved),
             Ok(End::SubnetFull) => {
@@ -105,8 +105,8 @@ fn serve(paths: &Paths, mut node: Node) -> Result<(), Failure> {
             }
             Err(error) => Err(Failure::internal(format!("unable to start: {error}; trying again"))),
         };
-        if moved.is_err() {
-            break moved;
+        if let Err(failure) = relocated {
+            break Err(failure);
         }
     };
 
@@ -151,10 +151,11 @@ async fn run(paths: &Paths, node: &mut Node, setup: Setup) -> std::io::Result<En
 
         // When the number of members has halved, as after a burst of ephemeral nodes, free memory is returned to the
         // kernel. malloc would otherwise keep it.
-        if let Some(members) = agent.reconciler.members().map(<[_]>::len) {
-            most_members = most_members.max(members);
-            if members < most_members / 2 {
-                most_members = members;
+        if let Some(members) = agent.reconciler.members() {
+            let count = members.len();
+            most_members = most_members.max(count);
+            if count < most_members / 2 {
+                most_members = count;
                 sys::memory::trim();
             }
         }

@@ -74,9 +74,9 @@ impl Agent<'_> {
             let mut known = self.reconciler.membership().known_hosts();
             known.extend(self.reconciler.pathfinder().translated_addresses());
             known.extend(self.reconciler.roster().verified().map(|peer| IpAddr::V4(peer.record().address)));
-            reasons.retain(|reason| {
-                reason.kind != ReasonKind::Key || reason.host.is_none_or(|host| !known.contains(&host))
-            });
+            let is_about_known_host = |reason: &Reason| reason.host.is_some_and(|host| known.contains(&host));
+            let is_expected = |reason: &Reason| reason.kind == ReasonKind::Key && is_about_known_host(reason);
+            reasons.retain(|reason| !is_expected(reason));
         }
     }
 
@@ -116,7 +116,10 @@ impl Agent<'_> {
         let own = self.own_member()?;
         let discovery = &self.node.config.discovery;
         let is_literal = discovery.advertised_name().is_none();
-        let address = discovery.advertised_address().filter(|it| is_literal && !self.node.subnet.contains(*it));
+        let address = match discovery.advertised_address() {
+            Some(address) if is_literal && !self.node.subnet.contains(address) => Some(address),
+            _ => None,
+        };
         let is_bound = || sockets::on_port(own.port).contains(&discovery.bind_addr);
 
         // Each setting, and whether the running node still differs from it.
@@ -178,6 +181,7 @@ impl Agent<'_> {
         let own = self.own_member()?;
         // If the interface is missing, another finding reports that as the cause.
         self.link.mode()?;
+
         let declarations = self.reasons.borrow().declarations;
         let effect = declarations.trouble(own, clock::uptime())?;
 

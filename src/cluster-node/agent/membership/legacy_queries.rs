@@ -33,7 +33,8 @@ pub(super) async fn order(own: &Own, name: &str, sealed: &[u8]) -> Result<(), Op
         async { Client::connect(&own.rpc, &own.password).await?.query(ORDER_QUERY, sealed, name, QUERY_TIMEOUT).await };
     match asked.await.map_err(|error| Some(error.to_string()))? {
         Some(answer) if answer == DONE.as_bytes() => Ok(()),
-        answer => Err(answer.map(|cause| printable(&String::from_utf8_lossy(&cause)))),
+        Some(cause) => Err(Some(printable(&String::from_utf8_lossy(&cause)))),
+        None => Err(None),
     }
 }
 
@@ -92,10 +93,10 @@ async fn listen(mut client: Client, paths: &Paths, own: &Own, mailbox: &Mailbox)
 }
 
 async fn obey(own: &Own, mailbox: &Mailbox, sealed: Vec<u8>) -> base::Result<()> {
-    let Some(Action::AnswerOrder(_, step)) = mailbox.ask(|ticket| Event::Order(ticket, sealed)).await else {
+    let Some(Action::AnswerOrder(_, verdict)) = mailbox.ask(|ticket| Event::Order(ticket, sealed)).await else {
         return Err("node-agent is ending".into());
     };
-    let Some((step, key)) = step? else { return Ok(()) };
+    let Some((step, key)) = verdict? else { return Ok(()) };
     // The key is set over a new connection. A `serf agent` closes the connection at this request, and the answer to the
     // order must still be sent on the first connection.
     let done = async { Client::connect(&own.rpc, &own.password).await?.own_key(step.word(), &key.text()).await };

@@ -34,6 +34,7 @@ pub(super) fn setup(paths: &Paths, node: &Node) -> Result<Setup, Failure> {
     let loaded = membership_file::load(&paths.membership(), &primary)?;
     let mut stored = match loaded.or_else(|| lost_state(paths, &primary)) {
         Some(stored) => stored,
+        // A new state depends on the previous membership, so that file must be readable here.
         None => match previous.as_ref().map_err(Failure::clone)? {
             Some(previous) => Stored::arriving(primary.clone(), &previous.ledger()),
             None => Stored::new(primary.clone()),
@@ -59,7 +60,7 @@ pub(super) fn setup(paths: &Paths, node: &Node) -> Result<Setup, Failure> {
         stored,
         configured,
         ephemeral: node.config.roles.is_ephemeral(),
-        // The agent must not continue with a predictable key. PID 1 restarts it, and the check above names the cause.
+        // The agent must not continue with a predictable key. PID 1 restarts it, and the test draw names the cause.
         generator: Generator::new(|bytes| random(bytes).unwrap_or_else(|_| std::process::abort())),
     })
 }
@@ -112,8 +113,12 @@ impl Performer {
     /// Whether `node-agent init` has set membership.json aside since the last call.
     pub(super) fn was_reset(&mut self) -> bool {
         let is_gone = self.is_stored && matches!(self.paths.membership().try_exists(), Ok(false));
-        self.is_stored &= !is_gone;
-        is_gone && self.paths.previous_membership().exists()
+        if !is_gone {
+            return false;
+        }
+
+        self.is_stored = false;
+        self.paths.previous_membership().exists()
     }
 
     /// Fetches the identities that the older node `name` refuses.

@@ -5,7 +5,6 @@ use base::Context;
 use cluster::Status;
 use cluster::membership::{Command, NodeProgress, Progress, Reach, Refused, Standing};
 use k3s_policy::removal::census::{Census, Host, Presence};
-use mesh::NodeId;
 use network::connection::current;
 use network::report::Peer;
 use node::{Node, Paths};
@@ -28,17 +27,26 @@ pub(crate) fn with(paths: &Paths, progress: &Progress) -> base::Result<Census> {
     let node = Node::load(paths)?;
     let peers = current::read(paths)?.peers;
     let own = node.identity.node_id();
-    let member = |it: &NodeProgress| host_of(it, &node, &peers);
 
-    let expelled = node.expelled.iter().filter(|one| progress.nodes.iter().all(|it| it.node_id != one.node_id));
-    let expelled =
-        expelled.map(|one| Host { id: one.node_id.clone(), name: one.name.clone(), presence: Presence::Expelled });
-    let away = |(id, name): &(NodeId, String)| Host { id: id.clone(), name: name.clone(), presence: Presence::Away };
+    let mut hosts: Vec<Host> = progress.nodes.iter().map(|member| host_of(member, &node, &peers)).collect();
+    for (id, name) in &progress.left_out {
+        hosts.push(Host { id: id.clone(), name: name.clone(), presence: Presence::Away });
+    }
+    for expelled in node.expelled.iter() {
+        let is_listed = progress.nodes.iter().any(|member| member.node_id == expelled.node_id);
+        if !is_listed {
+            hosts.push(Host {
+                id: expelled.node_id.clone(),
+                name: expelled.name.clone(),
+                presence: Presence::Expelled,
+            });
+        }
+    }
 
     Ok(Census {
         own: own.clone(),
         subnet: node.subnet,
-        hosts: progress.nodes.iter().map(member).chain(progress.left_out.iter().map(away)).chain(expelled).collect(),
+        hosts,
         is_key_spread: progress.nodes.iter().all(|it| it.reach != Reach::Behind),
     })
 }

@@ -54,16 +54,19 @@ impl Server {
     fn ask(&self, own: &Node, request: &Request) -> base::Result<Answer> {
         let identity = &own.identity;
         let mut nonce = [0; 32];
-        let runtime = random(&mut nonce).and_then(|()| runtime())?;
+        random(&mut nonce)?;
+        let runtime = runtime()?;
         let question = Question::new(REQUEST, identity, self.key, nonce, request).ok_or("its key is not valid")?;
         let exchange =
             |socket: &SocketAddr| runtime.block_on(question.ask::<Outcome>(*socket, RESPONSE)).ok().flatten();
 
         let started = Instant::now();
         while started.elapsed() < ANSWER_TIMEOUT {
-            let outcome = self.sockets.iter().find_map(exchange);
-            match outcome.ok_or("its node-agent does not answer, or is of an older version")? {
+            let response = self.sockets.iter().find_map(exchange);
+            let outcome = response.ok_or("its node-agent does not answer, or is of an older version")?;
+            match outcome {
                 Some(result) => return Ok(result?),
+                // The server is still working on the request.
                 None => sleep(POLL_INTERVAL),
             }
         }
@@ -135,6 +138,10 @@ impl<'a> Servers<'a> {
                 Err(cause) => causes.push(printable(&format!("{}: {cause}", server.name))),
             }
         }
-        if causes.is_empty() { refusal.ok_or_else(|| "none is up".into()) } else { Err(causes.join("; ").into()) }
+
+        if !causes.is_empty() {
+            return Err(causes.join("; ").into());
+        }
+        refusal.ok_or_else(|| "none is up".into())
     }
 }

@@ -82,7 +82,7 @@ impl Remover {
 
         // The health check reports an API that does not answer.
         let Ok(record) = server.record() else { return Pace::Waiting };
-        let is_open = record.open().next().is_some();
+        let has_open_removal = record.open().next().is_some();
         if record.version.is_none() && !paths.expelled().exists() {
             publish(paths, "");
             return Pace::Idle;
@@ -98,12 +98,13 @@ impl Remover {
             let warnings = removals.map(|removal| warning(&seen.view, removal)).chain(held_orphans(&seen.view));
             publish(paths, &warnings.collect::<String>());
 
-            let is_open = is_open || seen.view.deletions().next().is_some();
-            match seen.view.next(self.changed.elapsed() >= STALL_TIMEOUT) {
+            let has_work = has_open_removal || seen.view.deletions().next().is_some();
+            let is_stalled = self.changed.elapsed() >= STALL_TIMEOUT;
+            match seen.view.next(is_stalled) {
                 Some(step) => server
                     .perform(&seen, step, |id| hand_over(paths, id), |id| expel(paths, id))
                     .map(|()| Pace::Working),
-                None => Ok(if is_open { Pace::Waiting } else { Pace::Idle }),
+                None => Ok(if has_work { Pace::Waiting } else { Pace::Idle }),
             }
         });
 
@@ -137,8 +138,12 @@ fn expel(paths: &Paths, id: &NodeId) -> base::Result<()> {
 /// The line of `node-agent status` for an open removal.
 fn warning(view: &View, removal: &Removal) -> String {
     let mut text = format!("{} is being removed", removal.name);
-    text.extend(view.wait(removal).map(|wait| format!(": waiting for {wait}")));
-    text.extend(view.hold(&removal.id).map(|hold| format!(": {hold}")));
+    if let Some(wait) = view.wait(removal) {
+        text += &format!(": waiting for {wait}");
+    }
+    if let Some(hold) = view.hold(&removal.id) {
+        text += &format!(": {hold}");
+    }
     if removal.stage != Stage::Deleting {
         text.extend(removal.drain.iter().map(|outcome| format!("; {outcome}")));
         text += &format!("; to keep it: node-agent remove --cancel {}", removal.id);

@@ -25,7 +25,8 @@ const MAX_RUNNING_JOBS: usize = 8;
 /// Performs a request on this node.
 pub(super) fn answer(paths: &Paths, request: &Request) -> base::Result<Answer> {
     let answer = k3s::removal::answer(paths, request, || census::read(paths));
-    // Wakes the remover, also for a request for the progress: the server that did the work may have failed.
+    // A request that may need work wakes the remover. That includes a request for the progress, because the server
+    // that did the work may have failed.
     if !matches!(request, Request::Check(_) | Request::Etcd | Request::HandOver) {
         // If the file cannot be written, the remover still runs after its interval.
         drop(std::fs::write(paths.k3s_removal_trigger(), ""));
@@ -63,6 +64,7 @@ impl Responder {
         envelope::seal(RESPONSE, &self.identity, from, nonce, outcome)
     }
 
+    /// The result of the request's job; `None` until that has finished. A new request starts a job if there is room.
     fn outcome(&mut self, Envelope { nonce, at, body }: Envelope<Request>) -> Outcome {
         let now = clock::unix_time();
         let at = UnixTime::from_secs(at);

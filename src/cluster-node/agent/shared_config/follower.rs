@@ -148,8 +148,13 @@ impl FollowerDriver {
     fn release_stray_lease(&mut self, paths: &Paths, now: Time) {
         let is_stray =
             self.follower.report().phase == Phase::Idle && lease::reasons(paths).contains(&Reason::K3sSettings);
-        self.stray_since = is_stray.then(|| self.stray_since.unwrap_or(now));
-        if self.stray_since.is_some_and(|since| now >= since + STRAY_LEASE_TIMEOUT) {
+        if !is_stray {
+            self.stray_since = None;
+            return;
+        }
+
+        let since = *self.stray_since.get_or_insert(now);
+        if now >= since + STRAY_LEASE_TIMEOUT {
             lease::release(paths, Reason::K3sSettings);
         }
     }

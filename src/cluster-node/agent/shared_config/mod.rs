@@ -159,7 +159,13 @@ async fn follow(
         let ask = |id: String, request| {
             let route = driver.peers.get(&id).and_then(|peer| Route::to(peer, &members, port));
             let identity = Arc::clone(&identity);
-            async move { (id, async { route?.ask(&identity, request).await }.await) }
+            async move {
+                let response = match route {
+                    Some(route) => route.ask(&identity, request).await,
+                    None => None,
+                };
+                (id, response)
+            }
         };
         match step.unwrap_or(Step::Wait(Time::MAX)) {
             Step::Poll(peers) => {
@@ -167,6 +173,7 @@ async fn follow(
                 let mut waiting = peers.into_iter();
                 let mut running = JoinSet::new();
                 loop {
+                    // Fills the free slots, then waits for one answer.
                     for id in waiting.by_ref().take(MAX_RUNNING_POLLS - running.len()) {
                         running.spawn(ask(id, request));
                     }

@@ -58,8 +58,10 @@ fn run(paths: &Paths, send: impl Fn(Stage)) {
 fn with_survey(summary: &Summary, survey: &Survey, is_decided: bool) -> Summary {
     let kubernetes = survey.kubernetes.as_ref().map(Kubernetes::of).or(summary.kubernetes);
     let stage = Summary { kubernetes, starting: survey.waits_for(), ..summary.clone() }.with_findings(&survey.findings);
-    let waiting = Some("Kubernetes has not answered yet".to_owned());
-    if is_decided { stage } else { Summary { healthy: None, problem: waiting, ..stage } }
+    if is_decided {
+        return stage;
+    }
+    Summary { healthy: None, problem: Some("Kubernetes has not answered yet".to_owned()), ..stage }
 }
 
 fn read(path: &str) -> String {
@@ -69,7 +71,8 @@ fn read(path: &str) -> String {
 /// Seconds since PID 1 started, which in a container is later than the boot.
 fn uptime() -> u64 {
     let stat = read("/proc/1/stat");
-    // The start time is field 22, and the name in field 2 may contain spaces.
+    // The start time is field 22. The name in field 2 may contain spaces, so the count begins after it: field 3 has
+    // the index 0.
     let ticks = stat.rsplit_once(") ").and_then(|(_, rest)| rest.split(' ').nth(19)?.parse::<u64>().ok());
     let hertz = sysconf(SysconfVar::CLK_TCK).ok().flatten().and_then(|hertz| u64::try_from(hertz).ok());
 
@@ -83,6 +86,7 @@ fn uptime() -> u64 {
 /// The memory of the container if its cgroup v2 has a limit, otherwise that of the host.
 fn memory() -> Option<Usage> {
     let info = read("/proc/meminfo");
+    // The file has KiB, which the shifts convert to bytes.
     let total = number_after(&info, "MemTotal:")? << 10;
     let available = number_after(&info, "MemAvailable:")? << 10;
 

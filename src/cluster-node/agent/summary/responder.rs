@@ -50,6 +50,7 @@ async fn respond(paths: Paths, socket: UdpSocket, own: Ipv4Addr, subnet: Subnet,
     let mut waiting: BTreeMap<SocketAddr, Nonce> = BTreeMap::new();
 
     loop {
+        // The requesters to answer now: the sender of a new request, or all that wait when a collection has finished.
         let receivers = tokio::select! {
             received = socket.recv_from(&mut buffer) => {
                 let Ok((length, from)) = received else { return };
@@ -87,8 +88,9 @@ async fn respond(paths: Paths, socket: UdpSocket, own: Ipv4Addr, subnet: Subnet,
         let recent = finished.as_ref().filter(|(at, _)| at.elapsed() < MAX_AGE).map(|(_, summary)| summary);
         let decided = running.as_ref().filter(|stage| stage.healthy.is_some());
         let Some(summary) = decided.or(recent).or(running.as_ref()) else { continue };
+        let is_final = running.is_none();
         for (to, nonce) in receivers {
-            drop(socket.try_send_to(&summary::reply(nonce, running.is_none(), summary), to));
+            drop(socket.try_send_to(&summary::reply(nonce, is_final, summary), to));
         }
     }
 }

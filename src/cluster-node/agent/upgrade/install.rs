@@ -81,10 +81,13 @@ pub(crate) fn install_image(
     }
 
     // A failed unattended install restores the earlier record. The owner's successful install ends any soak.
-    match (&result, is_unattended, earlier) {
-        (Err(_), true, Some(earlier)) => _ = earlier.store(paths),
-        (Err(_), true, None) | (Ok(()), false, _) => remove_soak_record(paths),
-        _ => {}
+    if is_unattended && result.is_err() {
+        match earlier {
+            Some(earlier) => _ = earlier.store(paths),
+            None => remove_soak_record(paths),
+        }
+    } else if !is_unattended && result.is_ok() {
+        remove_soak_record(paths);
     }
     result
 }

@@ -24,7 +24,7 @@ pub(crate) fn lines(host: &Host, findings: &[Finding]) -> Vec<String> {
     // An error of the configuration is ignored here, because it is among the `findings`.
     let config = host.config().ok();
     let advice = || format!("; no rollout goes on until they do, or you delete {}", paths.trial().display());
-    let unproven = unproven(paths).map(|baseline| lack_of_proof(baseline) + &advice());
+    let unproven_line = unproven(paths).map(|baseline| lack_of_proof(baseline) + &advice());
 
     let ledger = ledger(paths).ledger;
     let soak = soak_state::standing(host).and_then(|standing| match standing {
@@ -38,7 +38,7 @@ pub(crate) fn lines(host: &Host, findings: &[Finding]) -> Vec<String> {
         Standing::Retry(version) => Some(format!("{version} gets another try here, if the channel still has it")),
         Standing::Failed => None,
     });
-    let of_machine = unproven.into_iter().chain(late_rollback(paths)).chain(soak);
+    let of_machine = unproven_line.into_iter().chain(late_rollback(paths)).chain(soak);
 
     let Some(settings) = settings(paths, config) else { return of_machine.collect() };
     let line = match lost_ledger(paths) {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 
-use super::report::{report, shared};
+use super::report::{merge_ledger, report};
 use cluster::{Member, Status};
 use node::upgrade_queries::{Queries, is_node};
 use node::{Failure, Host, Node, Paths, random};
@@ -103,9 +103,10 @@ impl Peers<'_> {
     /// ledger.
     pub fn share(&self, node: &str, ledger: &Ledger) -> Option<Report> {
         if node == self.own.name {
-            return Some(shared(&Host::new(self.paths), ledger));
+            return Some(merge_ledger(&Host::new(self.paths), ledger));
         }
-        (0..2).find_map(|_| self.ask(node, RemoteAction::Share(ledger.clone())))
+        let send = || self.ask(node, RemoteAction::Share(ledger.clone()));
+        send().or_else(send)
     }
 
     /// Like [`Peers::share`] for every living node, of which this one is the first. Returns the answers by name.

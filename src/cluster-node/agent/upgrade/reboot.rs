@@ -16,11 +16,10 @@ pub(crate) fn drain_and_reboot(
     is_unattended: bool,
     announce: impl FnOnce(Option<String>) -> base::Result<()>,
 ) -> base::Result<()> {
-    // The mark file tells `undo_drain` that a rollout has drained this node, and that it may uncordon the node. So a
-    // node that the owner has drained gets no mark. A mark that a failed turn has left is locked again, so that its
-    // drain is not undone during this turn.
-    let needs_mark = paths.rollout_drain().exists() || !paths.k3s_drained().exists();
-    let _mark = if needs_mark { mark(paths) } else { None };
+    // The mark file allows `undo_drain` to uncordon this node, so a node that the owner has drained gets no mark. A
+    // mark that a failed turn has left is locked again, so that its drain is not undone during this turn.
+    let is_drained_by_owner = !paths.rollout_drain().exists() && paths.k3s_drained().exists();
+    let _mark = if is_drained_by_owner { None } else { lock_mark(paths) };
 
     // If Kubernetes was broken before the install and still is, the drain is skipped: it cannot succeed, and the image
     // may be the fix.
@@ -47,9 +46,9 @@ pub(crate) fn drain_and_reboot(
 
 /// Creates and locks the mark file. If it exists without a lock, [`undo_drain`] knows that the drain's process has
 /// ended.
-fn mark(paths: &Paths) -> Option<File> {
+fn lock_mark(paths: &Paths) -> Option<File> {
     let path = paths.rollout_drain();
-    // The former holder of the lock may have removed the file.
+    // The former holder of the lock may have removed the file. The second attempt then creates a new one.
     if let Ok(file) = lock::take(&path)
         && path.exists()
     {

@@ -19,6 +19,8 @@ const MAX_CAUSE_CHARS: usize = 250;
 const MAX_ROLLBACK_CHARS: usize = 200;
 /// The room in a report for the names of unreachable members.
 const MAX_UNREACHABLE_BYTES: usize = 140;
+/// What a name in a JSON list takes besides its own bytes: two quotes and a comma.
+const JSON_BYTES_PER_NAME: usize = 3;
 
 /// Truncates a text so that it fits into a response.
 pub(super) fn truncated(text: &str, max_chars: usize) -> String {
@@ -60,7 +62,7 @@ pub(super) fn own_window(host: &Host) -> Option<OwnWindow> {
 }
 
 /// Merges `other` into this node's ledger, and returns the answer. A node that cannot store it reports no ledger.
-pub(super) fn shared(host: &Host, other: &Ledger) -> Report {
+pub(super) fn merge_ledger(host: &Host, other: &Ledger) -> Report {
     let paths = &host.paths;
     let merged = upgrade_state::update_ledger(paths, |own| own.ledger.merge(other));
     let ledger =
@@ -108,10 +110,9 @@ pub(super) fn report(host: &Host) -> Report {
         report.add_tested_units(&baseline, &supervisor::units(), &survey.findings);
     }
 
-    let unreachable = unreachable(&survey);
-    // A truncated list would make the coordinator excuse too much, so a list that is too long is left out. In JSON each
-    // name also takes two quotes and a comma.
-    if unreachable.iter().map(|name| name.len() + r#""","#.len()).sum::<usize>() <= MAX_UNREACHABLE_BYTES {
+    let unreachable = unreachable_members(&survey);
+    // A truncated list would make the coordinator excuse too much, so a list that is too long is left out.
+    if unreachable.iter().map(|name| name.len() + JSON_BYTES_PER_NAME).sum::<usize>() <= MAX_UNREACHABLE_BYTES {
         report.unreachable = unreachable;
     }
     // A response has room either for the problem or for the names of the budgets.
@@ -128,7 +129,7 @@ pub(super) fn report(host: &Host) -> Report {
 }
 
 /// The members that this node has no path to, if nothing else makes it unhealthy.
-fn unreachable(survey: &Survey) -> Vec<String> {
+fn unreachable_members(survey: &Survey) -> Vec<String> {
     let peers = survey.report.iter().flat_map(|document| &document.peers);
     let names: Vec<String> = peers.filter(|peer| peer.is_cut_off()).map(|peer| peer.name.clone()).collect();
 
@@ -141,7 +142,7 @@ fn unreachable(survey: &Survey) -> Vec<String> {
 fn first_names(names: Vec<String>) -> Vec<String> {
     let mut bytes = 0;
     let fits = |name: &String| {
-        bytes += name.len() + r#""","#.len();
+        bytes += name.len() + JSON_BYTES_PER_NAME;
         bytes <= MAX_CAUSE_CHARS
     };
     names.into_iter().map(|name| truncated(&name, MAX_CAUSE_CHARS / 2)).take_while(fits).collect()

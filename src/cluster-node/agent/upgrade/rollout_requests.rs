@@ -14,7 +14,7 @@ use tokio::time::sleep;
 use super::install::{discard, fetch, install_image};
 use super::progress::Meter;
 use super::reboot;
-use super::report::{own_window, report, running_image, shared, truncated};
+use super::report::{merge_ledger, own_window, report, running_image, truncated};
 use super::source::{Source, refused};
 use crate::gossip_client::Own;
 use gossip::node::UPGRADE_QUERY;
@@ -55,6 +55,7 @@ pub async fn serve(paths: Paths, own: Own) {
     let task =
         Arc::new(Mutex::new(Task { participant: Participant::new(runs.unwrap_or_default()), ..Task::default() }));
     let mut tags = own.tags.clone();
+    // `has_changed` fails once the agent's loop has dropped the sender of the tags.
     while tags.has_changed().is_ok() {
         if let Ok(client) = Client::connect(&own.rpc, &own.password).await {
             // The task that follows the members logs why the connection ended.
@@ -83,9 +84,9 @@ async fn listen(
 
         let paths = paths.clone();
         let task = Arc::clone(task);
-        let answer = spawn_blocking(move || answer(&paths, &task, &question.payload)).await;
-        let answer = serde_json::to_vec(&answer.unwrap_or_default()).unwrap_or_default();
-        match client.respond(question.id, &answer).await {
+        let answered = spawn_blocking(move || answer(&paths, &task, &question.payload)).await;
+        let response = serde_json::to_vec(&answered.unwrap_or_default()).unwrap_or_default();
+        match client.respond(question.id, &response).await {
             // The query has timed out on the node that sent it.
             Ok(()) | Err(Error::Rejected(_)) => {}
             other => return other,
@@ -104,7 +105,7 @@ fn answer(paths: &Paths, task: &Arc<Mutex<Task>>, payload: &[u8]) -> Report {
         return Report { phase: Phase::Refused(why), ..Report::default() };
     };
     match &request.act {
-        RemoteAction::Share(ledger) => shared(&Host::new(paths), ledger),
+        RemoteAction::Share(ledger) => merge_ledger(&Host::new(paths), ledger),
         RemoteAction::Lease(request) => {
             let is_upgrading = lock_task(task).participant.is_busy();
             Report { lease: k3s::lease::answer(paths, request, is_upgrading), ..Report::default() }

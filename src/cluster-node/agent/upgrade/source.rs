@@ -55,16 +55,19 @@ impl Source {
             .zip(url_variables())
             .map(|(operand, variable)| Source::restored(operand, &variable))
             .collect();
-        let secret_of = |argument: &OsStr| {
+        let source_with_secret = |argument: &OsStr| {
             sources.iter().find(|source| source.whole == argument && source.url().is_some_and(|url| url != source.name))
         };
-        if operands.iter().any(|operand| secret_of(operand).is_some())
+        if operands.iter().any(|operand| source_with_secret(operand).is_some())
             && let Ok(program) = env::current_exe()
         {
-            let hide = |argument: OsString| secret_of(&argument).map_or(argument, |source| source.name.clone().into());
+            let redact = |argument: OsString| match source_with_secret(&argument) {
+                Some(source) => OsString::from(&source.name),
+                None => argument,
+            };
             let urls = url_variables().zip(sources.iter().map(|source| &source.whole));
             // If the exec fails, the command goes on with the secrets in its arguments.
-            drop(Command::new(program).args(env::args_os().skip(1).map(hide)).envs(urls).exec());
+            drop(Command::new(program).args(env::args_os().skip(1).map(redact)).envs(urls).exec());
         }
         sources
     }

@@ -76,6 +76,7 @@ impl Task {
         discard_orphan(paths);
         self.end_needless_soak(host);
         self.gather_evidence(paths);
+        // Forgets the channel's command unless it is still running.
         self.command.take_if(|child| !matches!(child.try_wait(), Ok(None)));
 
         // The steps above take seconds, in which the owner may have set or removed the channel.
@@ -127,7 +128,9 @@ impl Task {
 
     /// Observes the pods of an image that was marked good without them, and records whether they run.
     fn gather_evidence(&mut self, paths: &Paths) {
-        let Some((baseline, expectation)) = unproven(paths).and_then(|it| Some((it.clone(), it.kubernetes?))) else {
+        let baseline = unproven(paths);
+        let expectation = baseline.as_ref().and_then(|it| it.kubernetes.clone());
+        let (Some(baseline), Some(expectation)) = (baseline, expectation) else {
             self.evidence = None;
             return;
         };
@@ -176,6 +179,10 @@ fn tell_rollback(paths: &Paths) {
     if answers.iter().any(|(name, answer)| *name != peers.own.name && answer.ledger.is_some()) {
         // The flag is cleared, unless the ledger has changed meanwhile. If the write fails, the next check sends the
         // rollback again.
-        drop(upgrade_state::update_ledger(paths, |now| now.has_news &= now.ledger != own.ledger));
+        drop(upgrade_state::update_ledger(paths, |stored| {
+            if stored.ledger == own.ledger {
+                stored.has_news = false;
+            }
+        }));
     }
 }

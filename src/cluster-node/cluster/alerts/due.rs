@@ -14,8 +14,7 @@ pub(super) fn items(journal: &Journal, after: Duration) -> Vec<Item> {
     let is_deferred = |subject: &Subject| subject.kind == Kind::Crash && awaits_member;
     let due = select(journal, |subject, entry| if is_deferred(subject) { None } else { entry.news(subject, after) });
     if due.is_empty() {
-        let is_due = journal.is_reminder_due();
-        return select(journal, |_, entry| (is_due && entry.is_open() && entry.is_present).then_some(News::Reminder));
+        return reminders(journal);
     }
 
     let mut items = select(journal, |subject, entry| {
@@ -23,6 +22,14 @@ pub(super) fn items(journal: &Journal, after: Duration) -> Vec<Item> {
     });
     items.sort_by_key(|item| item.news);
     items
+}
+
+/// A reminder of each open fault that is still present, if reminders are due.
+fn reminders(journal: &Journal) -> Vec<Item> {
+    if !journal.is_reminder_due() {
+        return Vec::new();
+    }
+    select(journal, |_, entry| (entry.is_open() && entry.is_present).then_some(News::Reminder))
 }
 
 /// The news of an entry that is not due yet, but can share the post of a `due` item with the same news.

@@ -71,7 +71,10 @@ impl Health {
                 self.findings.push(finding);
             }
         }
-        Health { is_partial: self.is_partial || self.findings.len() != total, ..self }
+
+        // If the count differs from the announced total, findings may be missing.
+        self.is_partial |= self.findings.len() != total;
+        self
     }
 
     /// All findings of the node. An older node reports only a `problem`, which becomes a finding here.

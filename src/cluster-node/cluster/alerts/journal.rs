@@ -215,25 +215,35 @@ impl Entry {
 
     /// Settles a fault without a post.
     pub(super) fn close(&mut self) {
-        let posts = self.posts.saturating_add(self.is_open().into());
+        // An even number of posts shows that the fault is not open.
+        let posts = if self.is_open() { self.posts.saturating_add(1) } else { self.posts };
         *self = Entry { posts, version: self.version, ..Entry::default() };
     }
 
     /// Whether the change from `old` must be stored. A change of `lasted` alone is stored only for an unreported fault.
     fn must_be_stored(&self, old: Option<&Entry>) -> bool {
         let is_unreported = self.is_present && !self.is_open();
-        is_unreported
-            || old.is_none_or(|old| *self != Entry { version: self.version, lasted: self.lasted, ..old.clone() })
+        if is_unreported {
+            return true;
+        }
+
+        let Some(old) = old else { return true };
+        let old_with_new_times = Entry { version: self.version, lasted: self.lasted, ..old.clone() };
+        *self != old_with_new_times
     }
 
     /// What is due to be posted about this entry. `after` is how long a fault must last before it is posted.
     pub(super) fn news(&self, subject: &Subject, after: Duration) -> Option<News> {
+        if self.is_event {
+            return (self.posts == 0).then_some(News::Event);
+        }
+
         // How long the fault must be absent before its recovery is posted. That is longer if it has returned before.
         let hold = if self.flaps > FLAP_WEIGHT { after.saturating_mul(RELAPSE_FACTOR) } else { after };
         // A SMART fault is posted at once: the pause between two checks of a disk has delayed it already.
         let is_urgent = subject.kind == Kind::Smart;
+
         match (self.is_open(), self.is_present) {
-            _ if self.is_event => (self.posts == 0).then_some(News::Event),
             (false, true) if self.lasted >= after || is_urgent => Some(News::Fault),
             (false, true) if self.flaps >= FLAPPING_WEIGHT => Some(News::Flapping),
             (true, false) if self.lasted >= hold => Some(News::Recovery),
@@ -268,7 +278,7 @@ pub(super) struct Journal {
     digest: u32,
     /// The time that is not yet added to the reminder's entry. Each change of that entry costs a datagram to every node
     /// with a URL.
-    unentered: Duration,
+    unrecorded_time: Duration,
     pub(super) is_unsaved: bool,
 }
 
@@ -372,7 +382,9 @@ impl Journal {
 
     /// Mutes the fault with this id, or unmutes it. A muted fault is settled without a post.
     pub(super) fn set_muted(&mut self, id: &str, is_muted: bool) {
-        if self.mutes().any(|mute| mute.key == id) != is_muted {
+        let was_muted = self.mutes().any(|mute| mute.key == id);
+        if was_muted != is_muted {
+            // Each increment of `posts` toggles the mute.
             self.update(&Subject::of_journal(MUTE, id), |it| {
                 it.is_event = true;
                 it.posts = it.posts.saturating_add(1);
@@ -407,10 +419,10 @@ impl Journal {
             return self.restart_reminder();
         }
 
-        self.unentered = self.unentered.saturating_add(elapsed);
+        self.unrecorded_time = self.unrecorded_time.saturating_add(elapsed);
         let until_reminder = REMINDER_INTERVAL.saturating_sub(self.since_reminder());
-        if self.unentered >= REMINDER_STEP.min(until_reminder) {
-            let elapsed = std::mem::take(&mut self.unentered);
+        if self.unrecorded_time >= REMINDER_STEP.min(until_reminder) {
+            let elapsed = std::mem::take(&mut self.unrecorded_time);
             self.update(&Subject::of_journal(REMINDER, ""), |entry| {
                 let lasted = entry.lasted.saturating_add(elapsed).min(REMINDER_INTERVAL);
                 entry.is_event = true;
@@ -424,7 +436,7 @@ impl Journal {
 
     /// Drops the time that is not yet in the reminder's entry, because another node counts it from now on.
     pub(super) fn stop_aging(&mut self) {
-        self.unentered = Duration::ZERO;
+        self.unrecorded_time = Duration::ZERO;
     }
 
     fn since_reminder(&self) -> Duration {
@@ -436,7 +448,7 @@ impl Journal {
     }
 
     fn restart_reminder(&mut self) {
-        self.unentered = Duration::ZERO;
+        self.unrecorded_time = Duration::ZERO;
         if !self.since_reminder().is_zero() {
             self.update(&Subject::of_journal(REMINDER, ""), |it| {
                 it.posts = it.posts.saturating_add(1);

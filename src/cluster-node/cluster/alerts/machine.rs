@@ -161,8 +161,11 @@ impl Alerts {
     }
 
     pub fn next_action(&mut self) -> Option<Action> {
-        let must_store = std::mem::take(&mut self.journal.is_unsaved);
-        if must_store { Some(Action::Store(self.journal.stored())) } else { self.actions.pop_front() }
+        if self.journal.is_unsaved {
+            self.journal.is_unsaved = false;
+            return Some(Action::Store(self.journal.stored()));
+        }
+        self.actions.pop_front()
     }
 
     /// Whether this node sends the alerts.
@@ -237,10 +240,14 @@ impl Alerts {
 
     fn set_view(&mut self, now: Time, view: Option<View>) {
         // A witness that is gone cannot report this node.
-        let presence = |name: &String| Some(view.as_ref()?.members.get(name)?.presence);
-        self.election
-            .witness
-            .take_if(|it| view.is_some() && !matches!(presence(&it.name), Some(Presence::Alive | Presence::Unknown)));
+        if let Some(view) = &view
+            && let Some(witness) = &self.election.witness
+        {
+            let presence = view.members.get(&witness.name).map(|member| member.presence);
+            if !matches!(presence, Some(Presence::Alive | Presence::Unknown)) {
+                self.election.witness = None;
+            }
+        }
 
         // While its gossip is silent, this node keeps a view only if no other node would report it.
         let reports_itself = self.settings.has_url && self.election.witness.is_none();
@@ -298,7 +305,8 @@ impl Alerts {
             Message::Poll(term, digest, delivery) => {
                 // Of two senders, the one with the higher term wins, and with equal terms the one with the smaller
                 // name.
-                let yields = !self.is_sender() || (term, &self.own) > (self.election.term, &from);
+                let other_wins = term > self.election.term || (term == self.election.term && from < self.own);
+                let yields = !self.is_sender() || other_wins;
                 if yields {
                     self.election.term = self.election.term.max(term);
                     self.election.delivery = delivery;
@@ -330,9 +338,9 @@ impl Alerts {
                     self.actions.push_back(Action::Send(from.clone(), Message::Entries(self.journal.all())));
                 }
 
-                self.rounds.standbys.extend(standby.map(|standby| (from.clone(), standby)));
                 self.election.witness.take_if(|witness| witness.was_sender || witness.name == from);
-                if standby.is_some() {
+                if let Some(standby) = standby {
+                    self.rounds.standbys.insert(from.clone(), standby);
                     self.election.witness = Some(Witness { name: from.clone(), was_sender: false });
                 }
 
@@ -529,6 +537,7 @@ impl Alerts {
         let Some(Running { items, .. }) = self.posts.running.take() else { return };
         let count = self.posts.failure.take().map_or(1, |failure| failure.count.saturating_add(1));
         match outcome {
+            // Only the post that this node was cut off has no items.
             Outcome::Delivered if items.is_empty() => self.posts.reunion_at = Some(now + self.silence_timeout()),
             Outcome::Delivered => {
                 for item in &items {

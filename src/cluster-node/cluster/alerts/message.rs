@@ -68,11 +68,13 @@ impl Message {
     /// The datagrams from the mesh address `from` to `to`. Entries and findings take as many as they need.
     pub fn datagrams(self, keyring: &Keyring, from: Ipv4Addr, to: Ipv4Addr) -> Vec<Vec<u8>> {
         let body = serde_json::to_vec(&self).unwrap_or_default();
+        if body.len() <= MAX_BODY_BYTES {
+            let tag = keyring.tag(&authenticated(from, to, &body));
+            return vec![[&PREFIX[..], &tag, &body].concat()];
+        }
+
         // A message that is too large is split in halves, recursively. One that cannot be split is dropped.
         let parts = match self {
-            _ if body.len() <= MAX_BODY_BYTES => {
-                return vec![[&PREFIX[..], &keyring.tag(&authenticated(from, to, &body)), &body].concat()];
-            }
             Message::Entries(mut first) if first.len() > 1 => {
                 let second = first.split_off(first.len() / 2);
                 vec![Message::Entries(first), Message::Entries(second)]
@@ -123,7 +125,8 @@ mod tests {
         for at in 0..datagram.len() {
             let mut changed = datagram.clone();
             changed[at] ^= 1;
-            assert!([&changed, &datagram[..at]].iter().all(|it| Message::parse(&keyring, ONE, OTHER, it).is_none()));
+            assert_eq!(Message::parse(&keyring, ONE, OTHER, &changed), None, "byte {at} is changed");
+            assert_eq!(Message::parse(&keyring, ONE, OTHER, &datagram[..at]), None, "cut at {at}");
         }
     }
 

@@ -64,7 +64,7 @@ impl Round<'_> {
         if journal.entries().len() > MAX_ENTRIES {
             // An event that is dropped while it is still seen would be reported again.
             let kept: Vec<Subject> = messages.keys().chain(journal.mutes()).cloned().chain([first_round()]).collect();
-            // `update` gives each changed entry the newest version, so `trim` drops these entries last.
+            // The change to 0 only makes `update` give each entry the newest version, so that `trim` drops it last.
             for subject in &kept {
                 journal.update(subject, |entry| entry.version = 0);
             }
@@ -124,14 +124,14 @@ impl Round<'_> {
 
     /// Whether a node has checked for this kind in Kubernetes, or no member has k3s any more.
     fn has_inspected(&self, kind: &Kind) -> bool {
-        let complete_answer = |name| self.answers.get(name).filter(|health| !health.is_partial);
-        let mut inspected =
-            self.answers.keys().filter_map(complete_answer).flat_map(|health| health.inspected.iter().flatten());
+        let complete_answers = self.answers.values().filter(|health| !health.is_partial);
+        let mut inspected = complete_answers.flat_map(|health| health.inspected.iter().flatten());
         if inspected.any(|it| it == kind) {
             return true;
         }
 
-        self.view.members.keys().all(|name| complete_answer(name).is_some_and(|health| health.inspected.is_none()))
+        let has_no_k3s = |health: &Health| !health.is_partial && health.inspected.is_none();
+        self.view.members.keys().all(|name| self.answers.get(name).is_some_and(has_no_k3s))
     }
 
     fn findings(&self, journal: &Journal) -> BTreeMap<Subject, Seen<'_>> {

@@ -60,7 +60,7 @@ impl Post {
         let mut items = Vec::new();
         let mut rest = Vec::new();
         for item in due {
-            let line = line(&item);
+            let line = full_line(&item);
             if items.is_empty() || text.len() + line.len() <= MAX_LINES_BYTES {
                 text += &line;
                 items.push(item);
@@ -106,7 +106,7 @@ fn signature(sender: &str) -> String {
     format!("(sent by {})", plain_name(sender))
 }
 
-fn line(item: &Item) -> String {
+fn full_line(item: &Item) -> String {
     // Apps make a link of a URL even in plain text, so each URL is broken up.
     let text = printable(&item.text).replace("://", ":/ /");
     let title = title(text.strip_prefix(ERROR_PREFIX).unwrap_or(&text));
@@ -118,7 +118,7 @@ fn line(item: &Item) -> String {
                 Kind::Unhealthy => "it answers again",
                 _ => title,
             };
-            format!("recovered{}: {what}", item.lasted.map(after).unwrap_or_default())
+            format!("recovered{}: {what}", item.lasted.map(duration_suffix).unwrap_or_default())
         }
         News::Reminder => {
             format!("still open: {title}; to accept it: node-agent alerts mute {}", item.subject.id_for(&item.text))
@@ -133,7 +133,7 @@ fn line(item: &Item) -> String {
 }
 
 /// How long a fault has lasted, rounded: in seconds up to 90 s, in minutes up to 90 min, in hours up to two days.
-fn after(lasted: Duration) -> String {
+fn duration_suffix(lasted: Duration) -> String {
     match lasted.as_secs() {
         secs @ ..90 => format!(" after {secs} s"),
         secs @ 90..5400 => format!(" after {} min", (secs + 30) / 60),
@@ -162,6 +162,7 @@ pub(super) fn plain_name(name: &str) -> String {
 /// The content type and the body with which the service at `location` shows `text` as it is. `location` is a URL
 /// without credentials.
 pub fn body(location: &str, text: &str) -> (&'static str, String) {
+    // The host is the third part of `scheme://host:port/path`. With a leading dot it also matches its own domain.
     let host = location.split(['/', '?']).nth(2).and_then(|host| host.split(':').next()).unwrap_or_default();
     let host = format!(".{}", host.to_ascii_lowercase());
     let is_below = |domains: [&str; 2]| domains.iter().any(|domain| host.ends_with(domain));
@@ -202,6 +203,7 @@ mod tests {
         }
     }
 
+    /// Markup, links and mentions are neutralised for each service.
     #[test]
     fn names_and_messages_stay_text() {
         let text = Post::new("a", vec![item(News::Fault, "@here\n", "<!channel> ``` [x](http://e) & @everyone")]).text;
@@ -227,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn a_recovery_has_only_the_title_and_a_matter_of_the_cluster_has_no_node() {
+    fn a_recovery_shows_only_the_title_and_a_cluster_wide_fault_names_no_node() {
         let line = |item| Post::new("a", vec![item]).text.replace("\n(sent by a)", "");
         let full = item(News::Recovery, "b", "unhealthy: /var is full, so this node stores nothing: delete files");
         assert_eq!(line(full.clone()), "b: recovered: /var is full");

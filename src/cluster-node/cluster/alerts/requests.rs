@@ -7,10 +7,11 @@ use super::post::Outcome;
 use crate::span::{divided, times};
 use base::Time;
 
-/// These three count intervals of the rounds: the longest backoff after a failed post, the pause between heartbeats,
-/// and how long a failure is shown.
+/// The longest backoff after a failed post, in intervals of the rounds.
 const MAX_BACKOFF_ROUNDS: u64 = 4;
+/// The pause between heartbeats, in intervals.
 const HEARTBEAT_ROUNDS: u64 = 5;
+/// How long a failure is shown, in intervals.
 const FAILURE_ROUNDS: u64 = 60;
 /// The longest pause that a service can ask for. The limits of ntfy.sh last a day.
 const MAX_PAUSE: Duration = Duration::from_hours(24);

@@ -49,7 +49,9 @@ impl FailingDisks {
             let json: Value = serde_json::from_str(&output).unwrap_or_default();
             let label = ["model_name", "serial_number"].map(|key| json[key].as_str().unwrap_or("?")).join(" ");
 
-            match (json["smart_status"]["passed"].as_bool(), self.disks.get(&device)) {
+            let passed = json["smart_status"]["passed"].as_bool();
+            let failed_before = self.disks.get(&device);
+            match (passed, failed_before) {
                 (Some(false), _) if json["smart_status"]["nvme"]["value"] == NVME_TEMPERATURE => {
                     after.warm.insert(device, (label, json["temperature"]["current"].as_i64()));
                 }
@@ -125,7 +127,7 @@ mod tests {
     use findings::Severity::{Note, Warning};
 
     #[test]
-    fn heat_alone_is_no_failure_and_sleep_is_no_missing_verdict() {
+    fn a_hot_disk_is_only_warm_and_a_disk_in_standby_has_no_finding() {
         for (output, expected) in [
             (r#"{"smart_status":{"passed":false,"nvme":{"value":2}}}"#, Some((Kind::WarmDisk, Warning))),
             (r#"{"smart_status":{"passed":false,"nvme":{"value":6}}}"#, Some((Kind::Smart, Warning))),

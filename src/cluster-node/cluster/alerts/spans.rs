@@ -25,7 +25,12 @@ impl Spans {
 
         for (subject, entry) in journal.faults() {
             if let Some(span) = self.0.get_mut(subject) {
-                span.ended = if entry.is_present { None } else { Some(span.ended.unwrap_or(now - entry.lasted)) };
+                if entry.is_present {
+                    span.ended = None;
+                } else {
+                    // For an absent fault, `lasted` is the time since its end.
+                    span.ended.get_or_insert(now - entry.lasted);
+                }
             } else if entry.is_present && !entry.is_open() {
                 self.0.insert(subject.clone(), Span { began: now - entry.lasted, ended: None });
             }

@@ -21,7 +21,10 @@ impl Owner {
     fn continues_as(&self, present: &Owner) -> bool {
         // Both counts leave out this node.
         let kept_peers = self.members.intersection(&present.members).count().saturating_sub(1);
-        !self.keys.is_disjoint(&present.keys) || 2 * kept_peers > self.members.len().saturating_sub(1)
+        let former_peers = self.members.len().saturating_sub(1);
+
+        let shares_key = !self.keys.is_disjoint(&present.keys);
+        shares_key || 2 * kept_peers > former_peers
     }
 }
 
@@ -61,7 +64,8 @@ mod tests {
 
     #[test]
     fn a_url_stays_with_the_cluster_that_has_used_it() {
-        // Each word is a cluster of the node `a`: digits are keys, and letters are members.
+        // Each row lists the clusters that the node `a` is in, one after another. Digits are keys, and letters are
+        // members: `1ab` has the key 1 and the members a and b. The flag says whether the URL is foreign in the last.
         for (life, is_foreign) in [
             ("1ab 12a", false),
             ("1ab 2a", true),
@@ -76,7 +80,9 @@ mod tests {
             let mut last = None;
             for word in life.split(' ') {
                 let (keys, members) = word.chars().map(String::from).partition(|it| it.parse::<u8>().is_ok());
-                owners.record([&url], last.insert(Owner { keys, members }));
+                let present = Owner { keys, members };
+                owners.record([&url], &present);
+                last = Some(present);
             }
 
             let last = last.unwrap();

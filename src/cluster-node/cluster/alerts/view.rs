@@ -113,14 +113,10 @@ impl View {
         members.insert(own.name.clone(), member(&own.node_id, Presence::Alive));
 
         // A member that was renamed still has its former name in the ledger. That entry is dropped here.
-        let living: Vec<String> = members
-            .values()
-            .filter(|member| matches!(member.presence, Presence::Alive | Presence::Mute))
-            .map(|member| member.id.clone())
-            .collect();
-        members.retain(|_, member| {
-            matches!(member.presence, Presence::Alive | Presence::Mute) || !living.contains(&member.id)
-        });
+        let is_living = |member: &Member| matches!(member.presence, Presence::Alive | Presence::Mute);
+        let living_ids: Vec<String> =
+            members.values().filter(|member| is_living(member)).map(|member| member.id.clone()).collect();
+        members.retain(|_, member| is_living(member) || !living_ids.contains(&member.id));
 
         if listed.is_none() {
             for (_, member) in members.iter_mut().filter(|(name, _)| **name != own.name) {

@@ -97,6 +97,7 @@ impl Membership {
     /// Decides whether the expulsions of the former cluster are imported or discarded, as soon as the unfamiliar
     /// members show which case applies.
     pub(super) fn settle_arrival(&mut self) {
+        // The next state is `None` when nothing is left to decide. An early return keeps the present state.
         let next = match &self.stored.arrival {
             None => return,
             Some(Arrival::Invited) => {
@@ -114,12 +115,15 @@ impl Membership {
                 let unfamiliar: Vec<Join> = others.filter(|join| !familiar.contains(&join.node)).cloned().collect();
                 let knows_founder = !self.stored.founders.is_disjoint(familiar);
                 let answers: Vec<_> = unfamiliar.iter().map(|join| self.is_inviter(join, knows_founder)).collect();
-                if answers.contains(&Some(true)) {
+                let has_inviter = answers.contains(&Some(true));
+                let must_wait = answers.is_empty() || answers.contains(&None);
+
+                if has_inviter {
                     self.legacy.imports.retain(|import| import.source.is_some());
                     let text = "this node has joined an existing cluster, whose expulsions replace its own";
                     self.log(Level::Info, text.to_owned());
                     Some(Arrival::Invited)
-                } else if answers.is_empty() || answers.contains(&None) {
+                } else if must_wait {
                     return;
                 } else {
                     None
@@ -163,12 +167,15 @@ impl Membership {
         let now = self.now.boot();
         let own_age = self.age();
         let contact = self.contacts.peers.entry(member.wireguard).or_default();
-        if let Some(age) = contact.report.as_ref().and_then(|report| report.age_ms).map(Duration::from_millis) {
-            return Some(age.saturating_add(now.since(contact.reported_at)) >= own_age);
+        if let Some(reported_ms) = contact.report.as_ref().and_then(|report| report.age_ms) {
+            let member_age = Duration::from_millis(reported_ms).saturating_add(now.since(contact.reported_at));
+            return Some(member_age >= own_age);
         }
-        let first = self.first_join(|join| join.node != *self.own_id())?;
+
+        // Without a reported age, the time at which this node met the member decides.
+        let first_contact = self.first_join(|join| join.node != *self.own_id())?;
         let met = self.first_join(|join| join.node == member.node)?;
-        self.has_waited_for(member).then_some(met <= first + FIRST_CONTACT_WINDOW)
+        self.has_waited_for(member).then_some(met <= first_contact + FIRST_CONTACT_WINDOW)
     }
 }
 

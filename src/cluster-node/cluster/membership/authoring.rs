@@ -14,11 +14,10 @@ use mesh::{Expulsion, NodeId};
 impl Membership {
     /// Signs a barrier, after a summary if one is due. False if the ledger is full.
     pub(super) fn sign_barrier(&mut self, reason: Reason, expels: Vec<Expulsion>, orderer: Option<NodeId>) -> bool {
+        let has_summarized = reason != Reason::Import && self.summarize();
         // A full ledger refuses only rotations. After a summary the rotation must go ahead even then, because the
         // summary needs a new key.
-        let has_summarized = reason != Reason::Import && self.summarize();
-        let has_room = has_summarized || !self.is_full() || !matches!(reason, Reason::Rotation { .. });
-        if !has_room {
+        if !has_summarized && self.is_full() && matches!(reason, Reason::Rotation { .. }) {
             return false;
         }
 
@@ -201,7 +200,10 @@ impl Membership {
     /// accepted that expulsion, and none of its signers may have been excluded by then.
     fn may_uphold(&self, invalidated: &Barrier, witnessed_ms: u64) -> bool {
         let signers = timed_signers(invalidated, witnessed_ms);
-        self.is_member() && !self.stored.damaged && !signers.iter().any(|(node, at_ms)| self.was_excluded(node, *at_ms))
+        if !self.is_member() || self.stored.damaged {
+            return false;
+        }
+        signers.iter().all(|(node, at_ms)| !self.was_excluded(node, *at_ms))
     }
 
     /// Whether an expulsion had excluded `node` at or before `at_ms`. An expulsion that only omits the node does not

@@ -47,7 +47,8 @@ pub(super) struct Contacts {
     pub requests: BTreeMap<Ticket, Request>,
     last_ticket: Ticket,
     /// The start of the present period of polls, and their number in it.
-    polls: (Time, usize),
+    poll_period_start: Time,
+    polls_in_period: usize,
     /// When the next anti-entropy exchange is due, when the last one began, and how many there were.
     sync_due: Option<Time>,
     sync_started: Option<Time>,
@@ -253,22 +254,25 @@ impl Membership {
     /// Starts the exchanges and probes that are due.
     pub(super) fn contact(&mut self) {
         let now = self.now.boot();
-        if now >= self.contacts.polls.0 + POLL_PERIOD {
-            self.contacts.polls = (now, 0);
+        if now >= self.contacts.poll_period_start + POLL_PERIOD {
+            self.contacts.poll_period_start = now;
+            self.contacts.polls_in_period = 0;
         }
         self.sync();
 
         let mut wanted = self.wanted();
         wanted.sort_unstable_by_key(|wanted| (wanted.rank, wanted.due));
         for Wanted { rank, due, wireguard, max_backoff } in wanted {
-            let is_poll = rank >= Rank::Behind;
-            let (period_start, polls) = self.contacts.polls;
-            let due = if is_poll && polls >= MAX_POLLS_PER_PERIOD { due.max(period_start + POLL_PERIOD) } else { due };
+            let is_poll = matches!(rank, Rank::Behind | Rank::Absent);
+            let is_throttled = is_poll && self.contacts.polls_in_period >= MAX_POLLS_PER_PERIOD;
+            let due = if is_throttled { due.max(self.contacts.poll_period_start + POLL_PERIOD) } else { due };
             if self.contacts.requests.len() >= MAX_PARALLEL_REQUESTS || !self.reached(due) {
                 continue;
             }
 
-            self.contacts.polls.1 += usize::from(is_poll);
+            if is_poll {
+                self.contacts.polls_in_period += 1;
+            }
             let contact = self.contacts.peers.entry(wireguard).or_default();
             // The backoff doubles with each attempt. The limit of the exponent only prevents an overflow.
             contact.due = now + MIN_BACKOFF.saturating_mul(1 << contact.attempts.min(16)).min(max_backoff);
@@ -292,6 +296,7 @@ impl Membership {
         let index = (usize::from(self.wireguard.0[0]) + self.contacts.syncs) % keys.len().max(1);
         let pause = if self.contacts.synced || keys.is_empty() { IDLE_SYNC_INTERVAL } else { BUSY_SYNC_INTERVAL };
         self.contacts.sync_due = Some(self.now.boot() + pause);
+        // The call only schedules the wake-up.
         self.reached(self.now.boot() + pause);
         if let Some(key) = keys.get(index) {
             self.contacts.sync_started = Some(self.now.boot());
@@ -424,6 +429,7 @@ impl Membership {
         if self.reached(due) {
             let pause = pause.saturating_mul(2).min(MAX_PROBE_INTERVAL);
             self.contacts.probes = Some((self.now.boot() + pause, pause));
+            // The call only schedules the wake-up.
             self.reached(self.now.boot() + pause);
             self.actions.extend(lost.into_iter().map(Action::Resolve));
         }

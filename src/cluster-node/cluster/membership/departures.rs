@@ -38,7 +38,8 @@ impl Membership {
     pub(super) fn forget_absent(&mut self) {
         self.count_absences();
         let cut_off = self.cut_off_members();
-        if !self.absences.cut_off.is_subset(&cut_off) {
+        let has_partition_ended = self.absences.cut_off.iter().any(|node| !cut_off.contains(node));
+        if has_partition_ended {
             self.absences.healed_at = self.now.boot();
         }
 
@@ -78,6 +79,7 @@ impl Membership {
         if others().any(|node| self.is_ephemeral(node)) {
             for (node, length) in &lengths {
                 let since = now.unix() - *length;
+                // A stored time that is close enough is kept, so that it is not written again.
                 let stored = self.stored.absent_since.get(node).filter(|at| at.abs_diff(since) <= CLOCK_SLACK);
                 times.insert(node.clone(), stored.copied().unwrap_or(since));
             }

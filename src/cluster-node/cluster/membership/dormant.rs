@@ -10,10 +10,11 @@ use super::statement::{Body, Join, Reason};
 use mesh::{Expulsion, NodeId};
 
 impl Membership {
-    /// Whether a key change may expel the dormant members, in addition to the expulsions `others`. It may not in three
-    /// cases. With a member of version 0.1.0: that member would rotate the key without expelling them. With a stranger,
-    /// which may be a `serf agent`: an expulsion would cut it off. With most members absent: a dormant member may have
-    /// returned to them, even as a permanent one.
+    /// Whether a key change may expel the dormant members, in addition to the expulsions `others`. Three things
+    /// prevent that:
+    /// - A member of version 0.1.0, which would rotate the key without expelling them.
+    /// - A stranger, which may be a `serf agent` that an expulsion would cut off.
+    /// - The absence of most members: a dormant member may have returned to them, even as a permanent one.
     pub(super) fn allows_dormant(&self, others: &[Expulsion]) -> bool {
         !self.has_older_member() && self.strangers().next().is_none() && self.absent_majority(others).is_empty()
     }

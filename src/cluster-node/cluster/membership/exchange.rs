@@ -155,8 +155,9 @@ impl Membership {
 
         // Gossip messages between the two nodes were dropped while their keys differed. A join resynchronizes them at
         // once.
-        let listed = self.by_node().get(&node).is_some_and(|listed| listed.is_alive() && listed.uses(self.primary()));
-        if same_key && !listed && self.is_member() {
+        let is_current_in_gossip =
+            self.by_node().get(&node).is_some_and(|seen| seen.is_alive() && seen.uses(self.primary()));
+        if same_key && !is_current_in_gossip && self.is_member() {
             self.actions.push_back(Action::Join(self.contacts.route(from, address)));
         }
     }
@@ -171,10 +172,11 @@ impl Membership {
         let anchors = Anchors { open: self.ledger.member_with(from).is_none().then(|| keys.clone()), keys };
         // The sender's statements must chain to a key of this node, unless its receipts prove that it had this node's
         // key.
-        let needs_anchors = !report.as_ref().is_some_and(|report| self.accepts_receipts(from, &report.receipts));
+        let has_valid_receipts = report.as_ref().is_some_and(|report| self.accepts_receipts(from, &report.receipts));
+        let anchors = if has_valid_receipts { None } else { Some(&anchors) };
+
         let is_older = report.as_ref().is_none_or(|report| report.age_ms.is_none());
         let replaced = if is_older { self.replaced_barriers(&statements) } else { Vec::new() };
-        let anchors = needs_anchors.then_some(&anchors);
 
         if self.is_of_former_cluster(from, &statements, report.as_ref(), anchors) {
             return joins;
@@ -216,7 +218,9 @@ impl Membership {
         let now = self.now.boot();
         let contact = self.contacts.peers.entry(from).or_default();
         contact.reported_at = now;
-        contact.needs_bridge &= report.is_none();
+        if report.is_some() {
+            contact.needs_bridge = false;
+        }
         contact.report = if is_member { report.map(|report| Report { target: None, ..report }) } else { None };
         // A dispute with a member has ended when that member uses this node's key.
         let uses_own_key = contact.report.as_ref().is_some_and(|report| report.uses == *self.stored.key.id());
@@ -296,8 +300,8 @@ impl Membership {
             .collect();
 
         let held = offered.iter().map(|join| &join.key).collect();
-        let mut joins = self.ledger.identities().filter(|join| join.wireguard == to).chain(offered);
-        let barrier = joins.find_map(|join| self.ledger.excluding(&join.node, &join.key));
+        let mut peer_joins = self.ledger.identities().filter(|join| join.wireguard == to).chain(offered);
+        let barrier = peer_joins.find_map(|join| self.ledger.excluding(&join.node, &join.key));
         barrier.map(|barrier| self.ledger.proof(barrier, &held)).unwrap_or_default()
     }
 

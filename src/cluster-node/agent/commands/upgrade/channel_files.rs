@@ -71,7 +71,10 @@ impl Channel<'_> {
             if began.elapsed() > DOWNLOAD_TIMEOUT {
                 bail!("{name}: its download takes more than an hour; check the server and the network");
             }
-            let Some(chunk) = buffer.get(..count).filter(|chunk| !chunk.is_empty()) else { return Ok(()) };
+            if count == 0 {
+                return Ok(());
+            }
+            let Some(chunk) = buffer.get(..count) else { return Ok(()) };
             out.write_all(chunk).map_err(|error| self.unwritable(&error)).context(name)?;
         }
     }
@@ -86,7 +89,8 @@ impl Channel<'_> {
         parse_index(&bytes).map_err(unavailable)
     }
 
-    /// Whether the channel's file `name` still begins with the manifest of `copy`, which has the image's checksum.
+    /// Whether the channel's file `name` is still the same as the stored `copy`. Only the manifests are compared, since
+    /// a manifest has the image's checksum.
     fn still_offers(&self, name: &str, copy: &UpgradeFile) -> base::Result<bool> {
         let mut stream = open_url(self.paths, &file_url(self.url, name), Route::Environment)?;
         let mut start = vec![0; MAX_MANIFEST_BYTES];
@@ -128,7 +132,8 @@ impl Channel<'_> {
             let mut signature = Vec::new();
             self.download(&format!("{name}.sig"), MAX_SIGNATURE_BYTES, OTHER_CONTENT, &mut signature)
                 .map_err(|cause| PollError::Refused(format!("{cause}. Without that file: {failure}")))?;
-            upgrade.file.seek(SeekFrom::End(0)).and_then(|_| upgrade.file.write_all(&signature)).map_err(unwritable)?;
+            upgrade.file.seek(SeekFrom::End(0)).map_err(unwritable)?;
+            upgrade.file.write_all(&signature).map_err(unwritable)?;
             call(self.paths, Step::Verify, &upgrade, &mut drop).map_err(refused)?;
         }
 
@@ -140,7 +145,8 @@ impl Channel<'_> {
             )));
         }
 
-        upgrade.file.sync_all().and_then(|()| fs::rename(incoming, self.path(&claim))).map_err(unwritable)?;
+        upgrade.file.sync_all().map_err(unwritable)?;
+        fs::rename(incoming, self.path(&claim)).map_err(unwritable)?;
         info!("the channel has {} for {}", claim.version, claim.architecture);
         Ok(claim)
     }

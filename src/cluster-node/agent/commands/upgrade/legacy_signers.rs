@@ -15,10 +15,10 @@ use upkeep::upgrade::ssh_signature::{self, MAX_SIGNATURE_BYTES};
 
 /// Fails if `plan` gives an older machine a file whose signing key is not Ed25519. Older machines verify no other kind.
 pub(super) fn require_verifiable(paths: &Paths, files: &[UpgradeFile], plan: &Plan) -> Result<(), Failure> {
-    let is_other_kind =
-        |file: usize| files.get(file).and_then(|it| signer(&it.file)).is_some_and(|key| !is_ed25519(&key));
+    let has_other_key_type =
+        |index: usize| files.get(index).and_then(|it| signer(&it.file)).is_some_and(|key| !is_ed25519(&key));
     let mut names: Vec<String> =
-        plan.others.iter().filter(|it| is_other_kind(it.file)).map(|it| it.name.clone()).collect();
+        plan.others.iter().filter(|it| has_other_key_type(it.file)).map(|it| it.name.clone()).collect();
     if names.is_empty() {
         return Ok(());
     }

@@ -209,7 +209,8 @@ impl Rollout<'_> {
             && !is_unattended
             && !excused.contains(&self.peers.own.name)
         {
-            Err(failed(format!("k3s does not answer: {cause}; look at the unit k3s (nothing was changed)")))?;
+            let failure = failed(format!("k3s does not answer: {cause}; look at the unit k3s (nothing was changed)"));
+            return Err(failure.into());
         }
 
         let needed = if plan.others.is_empty() { &[] } else { self.files };
@@ -222,8 +223,8 @@ impl Rollout<'_> {
 
         loop {
             let mut lines = coordinator.take_lines();
-            // The coordinator's last line counts the upgraded machines. It is dropped if this rollout covers only one
-            // machine, and an unattended rollout drops all its closing lines.
+            // An unattended rollout prints no closing lines. A rollout to only one machine leaves out the last line,
+            // which counts the upgraded machines.
             match action {
                 Action::End(Ok(())) if is_unattended => lines.clear(),
                 Action::End(Ok(())) if self.peers.orders_soak => _ = lines.pop(),
@@ -232,7 +233,9 @@ impl Rollout<'_> {
             let printed = lines.into_iter().try_for_each(|line| print_line(&line));
             // If the terminal has gone, the rollout still waits for the current node and uncordons it. It stops before
             // its next change.
-            if !matches!(action, Action::Ask(_, RemoteAction::Report) | Action::Poll(_) | Action::Uncordon) {
+            let goes_on_without_terminal =
+                matches!(action, Action::Ask(_, RemoteAction::Report) | Action::Poll(_) | Action::Uncordon);
+            if !goes_on_without_terminal {
                 printed?;
             }
 
@@ -271,7 +274,11 @@ impl Rollout<'_> {
     /// all machines. If the machine does not return, no channel then installs the version elsewhere. Does nothing for a
     /// rollout from a channel, which has taken these steps already.
     fn begin_turn(&self, node: &str, version: &Version, excused: &[String]) -> Result<(), Failure> {
-        let Peers { paths, own, is_unattended: false, .. } = self.peers else { return Ok(()) };
+        if self.peers.is_unattended {
+            return Ok(());
+        }
+
+        let Peers { paths, own, .. } = self.peers;
         lease::await_turn(paths, &own.config, Reason::Image)
             .map_err(|obstacle| failed(format!("{obstacle}; run the same command again to go on")))?;
 
@@ -358,6 +365,11 @@ impl Rollout<'_> {
             )
         };
         let last = format!("{name}: {version} is installed; this machine restarts now{rest}");
-        drained.into_iter().chain([last]).try_for_each(|line| Ok(print_line(&line)?))
+
+        if let Some(line) = drained {
+            print_line(&line)?;
+        }
+        print_line(&last)?;
+        Ok(())
     }
 }

@@ -32,7 +32,7 @@ pub(super) fn by_agent(paths: &Paths, upgrade: UpgradeFile) -> Result<UpgradeFil
 
     let name = &upgrade.source.name;
     let unwritable = |error: io::Error| refused(name, format!("unable to sign a copy in /var: {}", reason(&error)));
-    let UnsignedCopy { file: copy, length, sha512 } = copy(paths, &upgrade.file).map_err(unwritable)?;
+    let UnsignedCopy { file: copy, length, sha512 } = copy_and_hash(paths, &upgrade.file).map_err(unwritable)?;
 
     let logins = signers_of(&files::read_bytes(&paths.node_yaml()).ok().flatten().unwrap_or_default());
     let (key, signature) = ssh_agent::sign_to_blobs(&logins, &signed_data(NAMESPACE, &sha512))
@@ -50,7 +50,7 @@ struct UnsignedCopy {
     sha512: Vec<u8>,
 }
 
-fn copy(paths: &Paths, mut from: &File) -> io::Result<UnsignedCopy> {
+fn copy_and_hash(paths: &Paths, mut from: &File) -> io::Result<UnsignedCopy> {
     let mut copy = files::create_unnamed(&paths.resolve(Path::new(COPY)))?;
     let mut digest = Sha512::new();
     let mut buffer = vec![0; 1 << 16];
