@@ -137,7 +137,8 @@ pub fn diff(
         // A peer that has answered a probe sends to the probe's socket until the device sends it a packet. Turning the
         // keepalive off here, and on again below, makes the device send one.
         let force_keepalive = (endpoint.is_some() || answered.is_some()) && interval != 0;
-        let keepalive = if force_keepalive { Some(0) } else { (interval != peer.keepalive).then_some(interval) };
+        let changed_keepalive = (interval != peer.keepalive).then_some(interval);
+        let keepalive = if force_keepalive { Some(0) } else { changed_keepalive };
         let psk = (spec.psk != peer.psk).then_some(spec.psk);
 
         if endpoint.is_some() || allowed.is_some() || keepalive.is_some() || psk.is_some() {
@@ -149,9 +150,7 @@ pub fn diff(
         }
     }
 
-    removals.append(&mut updates);
-    removals.append(&mut additions);
-    removals
+    removals.into_iter().chain(updates).chain(additions).collect()
 }
 
 /// The wanted peers without invalid ones. Each network belongs to one peer, and the networks of a peer are sorted.
@@ -244,7 +243,7 @@ mod tests {
     }
 
     /// The result of `diff` at `NOW`, with an endpoint selector that knows no peer yet.
-    fn steady(observed: &Observed, desired: &[PeerSpec]) -> Vec<Operation> {
+    fn fresh_diff(observed: &Observed, desired: &[PeerSpec]) -> Vec<Operation> {
         diff(observed, desired, &mut EndpointSelector::default(), NOW)
     }
 
@@ -278,9 +277,9 @@ mod tests {
     }
 
     #[test]
-    fn what_is_as_it_should_be_is_left_alone() {
+    fn a_peer_in_the_wanted_state_needs_no_operation() {
         let observed = device(vec![peer(1, "192.0.2.1:51820", &["10.42.0.1/32"])]);
-        assert_eq!(steady(&observed, &[spec(1, "192.0.2.1:51820", &["10.42.0.1/32"])]), []);
+        assert_eq!(fresh_diff(&observed, &[spec(1, "192.0.2.1:51820", &["10.42.0.1/32"])]), []);
     }
 
     #[test]
@@ -288,7 +287,7 @@ mod tests {
         let wanted = [spec(1, "192.0.2.1:51820", &["10.42.0.1/32"]), spec(2, "192.0.2.2:51820", &["10.42.0.2/32"])];
         let twice: Vec<PeerSpec> = wanted.iter().chain(&wanted).cloned().collect();
         let expected: Vec<Operation> = wanted.iter().cloned().map(Operation::Add).collect();
-        assert_eq!(steady(&device(vec![]), &twice), expected);
+        assert_eq!(fresh_diff(&device(vec![]), &twice), expected);
     }
 
     #[test]
@@ -296,24 +295,24 @@ mod tests {
         let observed =
             device(vec![peer(1, "192.0.2.1:51820", &["10.42.0.1/32"]), peer(2, "192.0.2.2:51820", &["10.42.0.2/32"])]);
         let wanted = [spec(2, "192.0.2.2:51820", &["10.42.0.2/32"])];
-        assert_eq!(steady(&observed, &wanted), [Operation::Remove(key(1))]);
+        assert_eq!(fresh_diff(&observed, &wanted), [Operation::Remove(key(1))]);
     }
 
     #[test]
     fn the_own_key_and_the_zero_key_are_never_peers() {
         let wanted = [spec(99, "192.0.2.1:1", &["10.42.0.1/32"]), spec(0, "192.0.2.2:1", &["10.42.0.2/32"])];
-        assert_eq!(steady(&device(vec![]), &wanted), []);
+        assert_eq!(fresh_diff(&device(vec![]), &wanted), []);
     }
 
     #[test]
     fn a_peer_with_the_zero_key_is_removed() {
-        assert_eq!(steady(&device(vec![peer(0, "192.0.2.1:1", &[])]), &[]), [Operation::Remove(key(0))]);
+        assert_eq!(fresh_diff(&device(vec![peer(0, "192.0.2.1:1", &[])]), &[]), [Operation::Remove(key(0))]);
     }
 
     #[test]
     fn a_roamed_endpoint_is_kept_while_the_session_lives() {
         let observed = device(vec![peer(1, "198.51.100.7:40000", &["10.42.0.1/32"])]);
-        assert_eq!(steady(&observed, &[spec(1, "192.0.2.1:51820", &["10.42.0.1/32"])]), []);
+        assert_eq!(fresh_diff(&observed, &[spec(1, "192.0.2.1:51820", &["10.42.0.1/32"])]), []);
     }
 
     #[test]
@@ -321,12 +320,12 @@ mod tests {
         let mut roamed = peer(1, "198.51.100.7:40000", &["10.42.0.1/32"]);
         let wanted = [spec(1, "192.0.2.1:51820", &["10.42.0.1/32"])];
         roamed.handshake = Some(NOW - Duration::from_secs(180));
-        assert_eq!(steady(&device(vec![roamed.clone()]), &wanted), []);
+        assert_eq!(fresh_diff(&device(vec![roamed.clone()]), &wanted), []);
         roamed.handshake = Some(NOW - Duration::from_secs(181));
         let expected = [with_endpoint(update(1), "192.0.2.1:51820")];
-        assert_eq!(steady(&device(vec![roamed.clone()]), &wanted), expected);
+        assert_eq!(fresh_diff(&device(vec![roamed.clone()]), &wanted), expected);
         roamed.handshake = None;
-        assert_eq!(steady(&device(vec![roamed]), &wanted), expected);
+        assert_eq!(fresh_diff(&device(vec![roamed]), &wanted), expected);
     }
 
     #[test]
@@ -334,7 +333,7 @@ mod tests {
         let mut roamed = peer(1, "198.51.100.7:40000", &["10.42.0.1/32"]);
         roamed.handshake = Some(NOW + Duration::from_secs(86_400));
         let wanted = [spec(1, "192.0.2.1:51820", &["10.42.0.1/32"])];
-        assert_eq!(steady(&device(vec![roamed]), &wanted), [with_endpoint(update(1), "192.0.2.1:51820")]);
+        assert_eq!(fresh_diff(&device(vec![roamed]), &wanted), [with_endpoint(update(1), "192.0.2.1:51820")]);
     }
 
     #[test]
@@ -342,13 +341,13 @@ mod tests {
         let mut mute = peer(1, "192.0.2.1:1", &["10.42.0.1/32"]);
         mute.endpoint = None;
         let wanted = [spec(1, "192.0.2.1:51820", &["10.42.0.1/32"])];
-        assert_eq!(steady(&device(vec![mute]), &wanted), [with_endpoint(update(1), "192.0.2.1:51820")]);
+        assert_eq!(fresh_diff(&device(vec![mute]), &wanted), [with_endpoint(update(1), "192.0.2.1:51820")]);
     }
 
     #[test]
     fn an_endpoint_is_never_taken_away() {
         let wanted = [PeerSpec { endpoint: None, ..spec(1, "192.0.2.1:1", &["10.42.0.1/32"]) }];
-        assert_eq!(steady(&device(vec![peer(1, "192.0.2.1:1", &["10.42.0.1/32"])]), &wanted), []);
+        assert_eq!(fresh_diff(&device(vec![peer(1, "192.0.2.1:1", &["10.42.0.1/32"])]), &wanted), []);
     }
 
     #[test]
@@ -356,7 +355,7 @@ mod tests {
         let mut moved = peer(1, "192.0.2.1:51820", &["10.42.0.1/32"]);
         moved.keepalive = 25;
         let wanted = [PeerSpec { keepalive: 25, ..spec(1, "192.0.2.9:51820", &["10.42.0.1/32"]) }];
-        assert_eq!(steady(&device(vec![moved.clone()]), &wanted), []);
+        assert_eq!(fresh_diff(&device(vec![moved.clone()]), &wanted), []);
 
         moved.handshake = Some(NOW - Duration::from_secs(181));
         let step = |endpoint: Option<&str>, keepalive: u16| Operation::Update {
@@ -366,7 +365,7 @@ mod tests {
             keepalive: Some(keepalive),
             psk: None,
         };
-        assert_eq!(steady(&device(vec![moved]), &wanted), [step(Some("192.0.2.9:51820"), 0), step(None, 25)]);
+        assert_eq!(fresh_diff(&device(vec![moved]), &wanted), [step(Some("192.0.2.9:51820"), 0), step(None, 25)]);
     }
 
     #[test]
@@ -394,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_whose_host_started_anew_is_removed_and_added_again_once() {
+    fn a_peer_whose_host_rebooted_is_removed_and_added_again_once() {
         let wanted = PeerSpec { keepalive: 25, psk: Psk::new([5; 32]), ..spec(1, "192.0.2.1:1", &["10.42.0.1/32"]) };
         let other = spec(2, "192.0.2.2:1", &["10.42.0.2/32"]);
         let mut observed =
@@ -482,7 +481,7 @@ mod tests {
     }
 
     #[test]
-    fn a_silent_peer_begins_anew_where_it_answered_and_one_that_lives_gets_our_traffic() {
+    fn a_probe_answer_replaces_a_silent_peer_and_forces_a_keepalive_to_a_live_one() {
         let wanted = [PeerSpec { keepalive: 25, ..spec(1, "192.0.2.1:1", &["10.42.0.1/32"]) }];
         let announced = Announced { signed: vec![at("192.0.2.1:1"), at("192.0.2.2:2")], gossip: None };
         for (handshake, lives) in [(None, false), (Some(NOW - Duration::from_secs(181)), false), (Some(NOW), true)] {
@@ -520,13 +519,13 @@ mod tests {
         };
 
         wanted.psk = Psk::new([5; 32]);
-        assert_eq!(steady(&device(vec![roamed.clone()]), std::slice::from_ref(&wanted)), to(Psk::new([5; 32])));
+        assert_eq!(fresh_diff(&device(vec![roamed.clone()]), std::slice::from_ref(&wanted)), to(Psk::new([5; 32])));
 
         roamed.psk = Psk::new([5; 32]);
-        assert_eq!(steady(&device(vec![roamed.clone()]), std::slice::from_ref(&wanted)), []);
+        assert_eq!(fresh_diff(&device(vec![roamed.clone()]), std::slice::from_ref(&wanted)), []);
 
         wanted.psk = Psk::none();
-        assert_eq!(steady(&device(vec![roamed]), &[wanted]), to(Psk::none()));
+        assert_eq!(fresh_diff(&device(vec![roamed]), &[wanted]), to(Psk::none()));
     }
 
     #[test]
@@ -534,14 +533,14 @@ mod tests {
         let wanted = [PeerSpec { keepalive: 25, ..spec(1, "192.0.2.1:51820", &["10.42.0.1/32"]) }];
         let expected =
             [Operation::Update { key: key(1), endpoint: None, allowed: None, keepalive: Some(25), psk: None }];
-        assert_eq!(steady(&device(vec![peer(1, "192.0.2.1:51820", &["10.42.0.1/32"])]), &wanted), expected);
+        assert_eq!(fresh_diff(&device(vec![peer(1, "192.0.2.1:51820", &["10.42.0.1/32"])]), &wanted), expected);
     }
 
     #[test]
     fn addresses_are_compared_as_a_set_of_networks() {
         let observed = device(vec![peer(1, "192.0.2.1:1", &["10.42.7.0/24", "10.42.0.1/32", "fd00::/64"])]);
         let wanted = [spec(1, "192.0.2.1:1", &["fd00::7/64", "10.42.0.1/32", "10.42.7.9/24", "10.42.0.1/32"])];
-        assert_eq!(steady(&observed, &wanted), []);
+        assert_eq!(fresh_diff(&observed, &wanted), []);
     }
 
     #[test]
@@ -554,7 +553,7 @@ mod tests {
             [spec(1, "192.0.2.1:1", &["10.42.0.1/32"]), spec(2, "192.0.2.2:1", &["10.42.0.2/32", "10.42.0.5/32"])];
         let expected =
             [with_allowed(update(1), &["10.42.0.1/32"]), with_allowed(update(2), &["10.42.0.2/32", "10.42.0.5/32"])];
-        assert_eq!(steady(&observed, &wanted), expected);
+        assert_eq!(fresh_diff(&observed, &wanted), expected);
     }
 
     #[test]
@@ -562,23 +561,23 @@ mod tests {
         let observed = device(vec![peer(2, "192.0.2.2:1", &["10.42.0.1/32"])]);
         let wanted = [spec(1, "192.0.2.1:1", &["10.42.0.1/32"]), spec(2, "192.0.2.2:1", &["10.42.0.2/32"])];
         let expected = [with_allowed(update(2), &["10.42.0.2/32"]), Operation::Add(wanted[0].clone())];
-        assert_eq!(steady(&observed, &wanted), expected);
+        assert_eq!(fresh_diff(&observed, &wanted), expected);
     }
 
     #[test]
-    fn an_address_that_two_claim_is_the_first_ones_and_stays_so() {
+    fn an_address_that_two_peers_claim_goes_to_the_first() {
         let wanted = [spec(1, "192.0.2.1:1", &["10.42.0.1/32"]), spec(2, "192.0.2.2:1", &["10.42.0.1/32"])];
         let normalized = device(vec![peer(1, "192.0.2.1:1", &["10.42.0.1/32"]), peer(2, "192.0.2.2:1", &[])]);
-        assert_eq!(steady(&normalized, &wanted), []);
+        assert_eq!(fresh_diff(&normalized, &wanted), []);
         let stolen = device(vec![peer(1, "192.0.2.1:1", &[]), peer(2, "192.0.2.2:1", &["10.42.0.1/32"])]);
         let expected = [with_allowed(update(1), &["10.42.0.1/32"]), with_allowed(update(2), &[])];
-        assert_eq!(steady(&stolen, &wanted), expected);
+        assert_eq!(fresh_diff(&stolen, &wanted), expected);
     }
 
     #[test]
     fn a_prefix_that_is_too_long_is_left_out() {
         let wanted = [spec(1, "192.0.2.1:1", &["10.42.0.1/33", "10.42.0.1/32", "fd00::1/129"])];
-        assert_eq!(steady(&device(vec![]), &wanted), [Operation::Add(spec(1, "192.0.2.1:1", &["10.42.0.1/32"]))]);
+        assert_eq!(fresh_diff(&device(vec![]), &wanted), [Operation::Add(spec(1, "192.0.2.1:1", &["10.42.0.1/32"]))]);
     }
 
     #[test]
@@ -599,7 +598,7 @@ mod tests {
     }
 
     #[test]
-    fn a_device_that_took_every_operation_needs_none() {
+    fn the_diff_is_empty_after_its_operations_are_applied() {
         // A simulated device that applies operations like WireGuard: an address belongs to the last peer that got it.
         let mut observed = device(vec![
             peer(1, "192.0.2.1:1", &["10.42.0.1/32"]),
@@ -612,11 +611,11 @@ mod tests {
             spec(4, "192.0.2.4:1", &["10.42.0.4/32"]),
         ];
 
-        for operation in steady(&observed, &wanted) {
+        for operation in fresh_diff(&observed, &wanted) {
             apply(&mut observed, operation);
         }
 
-        assert_eq!(steady(&observed, &wanted), []);
+        assert_eq!(fresh_diff(&observed, &wanted), []);
     }
 
     fn apply(observed: &mut Observed, operation: Operation) {
@@ -633,14 +632,14 @@ mod tests {
                     rx: 0,
                     tx: 0,
                 });
-                own(observed, spec.key, &spec.allowed);
+                assign_networks(observed, spec.key, &spec.allowed);
             }
-            Operation::Update { key, allowed, .. } => own(observed, key, &allowed.unwrap_or_default()),
+            Operation::Update { key, allowed, .. } => assign_networks(observed, key, &allowed.unwrap_or_default()),
         }
     }
 
     /// Gives `networks` to the peer `owner`, and takes them from all other peers.
-    fn own(observed: &mut Observed, owner: WgKey, networks: &[(IpAddr, u8)]) {
+    fn assign_networks(observed: &mut Observed, owner: WgKey, networks: &[(IpAddr, u8)]) {
         for peer in &mut observed.peers {
             if peer.key == owner {
                 peer.allowed = networks.to_vec();

@@ -109,7 +109,7 @@ impl Record {
     /// gossip's own few tags they stay below Serf's limit of 512 bytes. [`FIRST_TAG`] is left out: see
     /// [`Record::add_first`].
     pub fn tags(&self, identity: &Identity, keyring: &Keyring) -> Tags {
-        let bytes = self.bytes();
+        let bytes = self.signed_bytes();
         let list = |all: &[SocketAddr]| all.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
         let tags = [
             ("v", VERSION.to_owned()),
@@ -157,7 +157,8 @@ impl Record {
 
     /// Whether this record, which was read from `tags`, was made with a key of `keyring`.
     pub fn is_made_with(&self, tags: &Tags, keyring: &Keyring) -> bool {
-        tags.get("mac").and_then(|text| bytes(text)).is_some_and(|mac| keyring.verify_tag(&self.bytes(), &mac))
+        let Some(mac) = tags.get("mac").and_then(|text| decode_base64(text)) else { return false };
+        keyring.verify_tag(&self.signed_bytes(), &mac)
     }
 
     /// Like [`Record::decode`], without the check of the cluster's key.
@@ -171,9 +172,9 @@ impl Record {
         }
 
         let node_id = tag("id")?.parse().map_err(|_| RecordError::Malformed("id"))?;
-        let key = bytes(tag("wg")?).ok_or(RecordError::Malformed("wg"))?;
-        let signature = bytes(tag("sig")?).ok_or(RecordError::Malformed("sig"))?;
-        bytes::<{ keyring::MAC_BYTES }>(tag("mac")?).ok_or(RecordError::Malformed("mac"))?;
+        let key = decode_base64(tag("wg")?).ok_or(RecordError::Malformed("wg"))?;
+        let signature = decode_base64(tag("sig")?).ok_or(RecordError::Malformed("sig"))?;
+        decode_base64::<{ keyring::MAC_BYTES }>(tag("mac")?).ok_or(RecordError::Malformed("mac"))?;
 
         let record = Record {
             node_id,
@@ -204,14 +205,14 @@ impl Record {
             first: tags.get(FIRST_TAG).and_then(|text| text.parse().ok()),
         };
 
-        if !record.node_id.has_signed(&record.bytes(), &signature) {
+        if !record.node_id.has_signed(&record.signed_bytes(), &signature) {
             return Err(RecordError::Forged(record.node_id));
         }
         Ok(record)
     }
 
     /// The bytes to sign: the label and all fields. A field of variable length has a length prefix.
-    fn bytes(&self) -> Vec<u8> {
+    fn signed_bytes(&self) -> Vec<u8> {
         let mut bytes = LABEL.to_vec();
         for text in [self.node_id.as_str(), &self.name] {
             bytes.extend(length_prefix(text.len()));
@@ -248,7 +249,7 @@ fn length_prefix(items: usize) -> [u8; 4] {
 }
 
 /// Decodes a base64 text of exactly `N` bytes.
-fn bytes<const N: usize>(text: &str) -> Option<[u8; N]> {
+fn decode_base64<const N: usize>(text: &str) -> Option<[u8; N]> {
     STANDARD_NO_PAD.decode(text).ok()?.try_into().ok()
 }
 

@@ -92,7 +92,7 @@ mod tests {
     use crate::{Identity, WgKey};
 
     #[test]
-    fn one_node_alone_reads_it_and_knows_its_sender() {
+    fn only_the_receiver_opens_a_message_and_learns_its_sender() {
         let [from, to, other] = [1, 2, 3].map(|seed| Identity::from_seed(&[seed; 32]));
         let sealed = seal(&from, to.wireguard_key(), &[7; 32], b"secret").expect("sealed");
         assert_eq!(sealed.len(), 32 + 32 + 6 + 16);

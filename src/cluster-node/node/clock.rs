@@ -79,7 +79,9 @@ impl LastStep {
     /// ahead by `lead`. So the stored time stays at `to` until the hardware clock has caught up. Otherwise every later
     /// boot would inherit the error.
     fn time_to_store(self, now: UnixTime) -> UnixTime {
-        (now - self.lead).max(self.to.min(now))
+        let without_lead = now - self.lead;
+        let earliest = self.to.min(now);
+        without_lead.max(earliest)
     }
 }
 
@@ -353,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn the_clock_goes_to_the_latest_of_all_and_never_back() {
+    fn the_clock_is_only_set_forward_to_the_later_of_stored_time_and_build_time() {
         let up = "when this node was up last";
         let built = "when this program was built";
 
@@ -395,7 +397,7 @@ mod tests {
     }
 
     #[test]
-    fn a_session_lives_on_where_the_clock_is_set_forward() {
+    fn a_session_stays_live_when_the_clock_is_set_forward() {
         let peer = ObservedPeer {
             key: WgKey([1; 32]),
             endpoint: None,
@@ -408,21 +410,21 @@ mod tests {
         };
 
         let mut forward = HandshakeTimeCorrection::default();
-        let mut lives = |handshake: u64, now: u64, since_boot: u64| {
+        let mut is_live = |handshake: u64, now: u64, since_boot: u64| {
             let peers = vec![ObservedPeer { handshake: Some(at(handshake)), ..peer.clone() }];
             let mut observed = Observed { peers, ..Observed::default() };
             forward.correct(&mut observed, at(now), Time::from_secs(since_boot));
             endpoints::has_live_session(&observed.peers[0], at(now))
         };
 
-        assert!(lives(NOW, NOW + 10, 10));
+        assert!(is_live(NOW, NOW + 10, 10));
         for since_boot in [20, endpoints::SESSION_TIMEOUT_SECS] {
-            assert!(lives(NOW, NOW + DAY + since_boot, since_boot), "{since_boot}");
+            assert!(is_live(NOW, NOW + DAY + since_boot, since_boot), "{since_boot}");
         }
-        assert!(!lives(NOW, NOW + DAY + endpoints::SESSION_TIMEOUT_SECS + 1, endpoints::SESSION_TIMEOUT_SECS + 1));
-        assert!(lives(NOW + DAY + 200, NOW + DAY + 210, 210), "it is of the clock as it is now");
+        assert!(!is_live(NOW, NOW + DAY + endpoints::SESSION_TIMEOUT_SECS + 1, endpoints::SESSION_TIMEOUT_SECS + 1));
+        assert!(is_live(NOW + DAY + 200, NOW + DAY + 210, 210), "it is of the clock as it is now");
         // The clock is set back again.
-        assert!(lives(NOW + 220, NOW + 230, 230));
+        assert!(is_live(NOW + 220, NOW + 230, 230));
     }
 
     #[test]
@@ -438,7 +440,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_was_once_far_ahead_does_not_count() {
+    fn a_time_more_than_ten_years_after_the_build_is_rejected() {
         for built in [None, Some(at(0)), Some(EARLIEST)] {
             assert_eq!(check_plausible(EARLIEST + MAX_AFTER_BUILD, built), Ok(()));
             assert!(check_plausible(EARLIEST + MAX_AFTER_BUILD + Duration::from_secs(1), built).is_err());

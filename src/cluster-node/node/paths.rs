@@ -338,6 +338,7 @@ impl Paths {
 /// The environment variable that overrides the setting which `advice` tells the owner to change. While it is set, an
 /// edit of node.yaml has no effect. A command in a container inherits the container's variables.
 fn overriding_variable(advice: &str) -> Option<&'static str> {
+    // Each pair has the words by which advice names a setting, and the variable that overrides the setting.
     let settings = [("'node-agent invite'", "CLUSTER_AUTH_KEY"), ("NODE_ADVERTISE", "NODE_ADVERTISE")];
     let is_set = |name| std::env::var_os(name).is_some_and(|value| !value.is_empty());
     let needs_restart = |words| advice.lines().any(|line| line.contains(words) && line.contains(RESTART));

@@ -30,11 +30,12 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 pub fn current_report(paths: &Paths, now: UnixTime) -> Result<Document, Failure> {
     let mut document = read(paths)?;
     document.news.is_agent_stopped = lock::is_free(&paths.agent_lock());
-    // `observe` overwrites the mode, and can also read the WireGuard interface of another program. The agent does not
-    // use such an interface, so the mode that it has reported is saved here.
+    // Saves whether the agent has reported no interface, before `observe` overwrites the mode. `observe` may find the
+    // WireGuard interface of another program, which the agent does not use.
     let agent_lacks_interface = document.own.mode == Mode::word(None);
-    let drops = &mut document.host_firewall_drops;
-    *drops = Counts::read().map_or(*drops, |counts| drops.after(counts));
+    if let Some(counts) = Counts::read() {
+        document.host_firewall_drops = document.host_firewall_drops.after(counts);
+    }
 
     let runtime = runtime()?;
     runtime.block_on(ask_gossip(paths, &mut document));
@@ -112,7 +113,10 @@ async fn diversion(document: &Document) -> Option<Overlap> {
 async fn ask_gossip(paths: &Paths, document: &mut Document) {
     let Ok(gossip) = Gossip::read(paths) else { return };
     let is_silent = match timeout(QUERY_TIMEOUT, Client::connect(&gossip.rpc_addr, &gossip.rpc_auth)).await {
-        Ok(Ok(client)) => return drop(timeout(QUERY_TIMEOUT, round_trips(client, document)).await),
+        Ok(Ok(client)) => {
+            drop(timeout(QUERY_TIMEOUT, round_trips(client, document)).await);
+            return;
+        }
         Ok(Err(rpc::Error::Timeout)) | Err(_) => true,
         Ok(Err(_)) => false,
     };

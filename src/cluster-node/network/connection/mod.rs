@@ -17,7 +17,10 @@ pub fn findings(document: &Document, is_bootstrap: bool, uptime: Time) -> Vec<Fi
     let Own { interface, mode, .. } = &document.own;
     let has_interface = mode != Mode::word(None);
 
-    let mut all = Vec::from_iter(document.news.stale(uptime).map(|why| error("stale", why)));
+    let mut all = Vec::new();
+    if let Some(why) = document.news.stale(uptime) {
+        all.push(error("stale", why));
+    }
     if let Some(by) = &document.expelled_by {
         all.push(Finding::from_message(Severity::Error, Kind::Membership, "expelled", expelled(by)));
     }
@@ -144,7 +147,7 @@ mod tests {
     use mesh::WgKey;
     use mesh::peers::{Observed, ObservedPeer};
 
-    fn last(document: &Document, kind: &Kind) -> Option<String> {
+    fn last_finding(document: &Document, kind: &Kind) -> Option<String> {
         findings(document, true, base::Time::ZERO)
             .iter()
             .rfind(|finding| finding.kind == *kind)
@@ -158,9 +161,9 @@ mod tests {
         let name = "node1".to_owned();
         document.missing =
             vec![Missing { name, node_id, last_seen: None, left: false, is_left_out: false, addresses: Vec::new() }];
-        assert!(last(&document, &Kind::Missing).is_some());
+        assert!(last_finding(&document, &Kind::Missing).is_some());
         document.membership.standing = Standing::Superseded { says: "node1".to_owned() };
-        assert!(last(&document, &Kind::Missing).is_none());
+        assert!(last_finding(&document, &Kind::Missing).is_none());
     }
 
     #[test]
@@ -179,7 +182,7 @@ mod tests {
 
             document.observe("kernel", LinkStatus::default(), Some(&device), UnixTime::from_secs(1030));
             assert_eq!(document.peers[0].connected, outage.is_none());
-            assert_eq!(last(&document, &Kind::Tunnel).is_some(), outage.is_some());
+            assert_eq!(last_finding(&document, &Kind::Tunnel).is_some(), outage.is_some());
 
             document.name_conflict = Some("the same name".to_owned());
             document.observe("kernel", LinkStatus::default(), Some(&device), UnixTime::from_secs(1030));
@@ -197,6 +200,6 @@ mod tests {
             ..Peer::new(name, Status::Alive)
         };
         document.peers = vec![cut_off("pc", Some("server"), "is server up?"), cut_off("server", None, "is UDP open?")];
-        assert_eq!(last(&document, &Kind::Tunnel).as_deref(), Some("no path to server, pc: is UDP open?"));
+        assert_eq!(last_finding(&document, &Kind::Tunnel).as_deref(), Some("no path to server, pc: is UDP open?"));
     }
 }

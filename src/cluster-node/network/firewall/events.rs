@@ -43,6 +43,7 @@ impl Events {
                 }
                 (Ok(()), _) => {}
                 (Err(error), Some(wake)) if error.kind() == ErrorKind::WouldBlock => return Ok(wake),
+                // An event that was already read takes precedence over the overflow.
                 (Err(error), _) if error.raw_os_error() == Some(libc::ENOBUFS) => wake = wake.or(Some(Wake::Overflow)),
                 (Err(error), _) => return Err(error),
             }

@@ -77,7 +77,7 @@ pub fn of(rule: &Rule) -> Vec<Expressions> {
 
 fn condition(condition: &Match) -> Vec<Expressions> {
     let if_ipv4 = |more: [Expressions; 2]| [family(libc::NFPROTO_IPV4), more].concat();
-    let address_type = |kind: u8| {
+    let has_address_type = |kind: u8| {
         if_ipv4([
             fib(NFTA_FIB_F_DADDR | NFTA_FIB_F_IIF, NFT_FIB_RESULT_ADDRTYPE),
             equals(&u32::from(kind).to_ne_bytes()),
@@ -96,8 +96,8 @@ fn condition(condition: &Match) -> Vec<Expressions> {
         Match::Source(network) => in_network(*network, SOURCE_OFFSETS),
         Match::Destination(network) => in_network(*network, DESTINATION_OFFSETS),
         Match::NoReversePath => vec![fib(NFTA_FIB_F_SADDR | NFTA_FIB_F_IIF, NFT_FIB_RESULT_OIF), equals(&[0; 4])],
-        Match::ToInterfaceAddress => address_type(libc::RTN_LOCAL),
-        Match::ToInterfaceBroadcast => address_type(libc::RTN_BROADCAST),
+        Match::ToInterfaceAddress => has_address_type(libc::RTN_LOCAL),
+        Match::ToInterfaceBroadcast => has_address_type(libc::RTN_BROADCAST),
         Match::ToHost => {
             vec![fib(NFTA_FIB_F_DADDR, NFT_FIB_RESULT_ADDRTYPE), equals(&u32::from(libc::RTN_LOCAL).to_ne_bytes())]
         }
@@ -131,7 +131,9 @@ const fn protocol_number(protocol: Protocol) -> u8 {
 fn is_interface(interface: &Interface) -> Expressions {
     match interface {
         Interface::Named(name) => {
-            equals(&name.bytes().chain([0; libc::IFNAMSIZ]).take(libc::IFNAMSIZ).collect::<Vec<_>>())
+            let mut padded = name.as_bytes().to_vec();
+            padded.resize(libc::IFNAMSIZ, 0);
+            equals(&padded)
         }
         Interface::Prefixed(prefix) => equals(prefix.as_bytes()),
     }
@@ -223,13 +225,15 @@ fn verdict(verdict: Verdict) -> Vec<Expressions> {
     let code = |code: i32| VerdictAttribute::Code(nftables::Verdict::from(code.cast_unsigned()));
     let load =
         |register, data| Expressions::Immediate(vec![Immediate::DestinationRegister(register), Immediate::Data(data)]);
-    let end = |attributes| vec![load(Register::Verdict, DataAttribute::Verdict(attributes))];
+    let set_verdict = |attributes| vec![load(Register::Verdict, DataAttribute::Verdict(attributes))];
     let named = |name: &str, attributes| Expressions::Other { expression_type: name.to_owned(), attributes };
 
     match verdict {
-        Verdict::Accept => end(vec![code(libc::NF_ACCEPT)]),
-        Verdict::Drop => end(vec![code(libc::NF_DROP)]),
-        Verdict::Goto(chain) => end(vec![code(libc::NFT_GOTO), VerdictAttribute::Chain(chain_name(chain).to_owned())]),
+        Verdict::Accept => set_verdict(vec![code(libc::NF_ACCEPT)]),
+        Verdict::Drop => set_verdict(vec![code(libc::NF_DROP)]),
+        Verdict::Goto(chain) => {
+            set_verdict(vec![code(libc::NFT_GOTO), VerdictAttribute::Chain(chain_name(chain).to_owned())])
+        }
         Verdict::Masquerade => vec![named("masq", Vec::new())],
         Verdict::Count => vec![named("counter", Vec::new())],
         Verdict::Untrack => vec![named("notrack", Vec::new())],

@@ -173,7 +173,8 @@ impl Nftables {
     fn chain_names(&self, table: &str, family: Family) -> io::Result<Vec<String>> {
         let request = NfTablesMessage::GetChain(ChainMessage { attributes: Vec::new() });
         let mut names = Vec::new();
-        self.dump(table, family, request, |message| names.extend(message.chain())).map(|()| names)
+        self.dump(table, family, request, |message| names.extend(message.chain()))?;
+        Ok(names)
     }
 
     /// Deletes our table of this family. It is not an error if there is none.
@@ -200,7 +201,8 @@ impl Nftables {
     /// The number of objects in a dump that belong to our table.
     fn count(&self, family: Family, request: NfTablesMessage) -> io::Result<usize> {
         let mut count = 0;
-        self.dump(self.table, family, request, |_| count += 1).map(|()| count)
+        self.dump(self.table, family, request, |_| count += 1)?;
+        Ok(count)
     }
 
     /// The packets of each counting rule in our table, in the order in which the rules were loaded.
@@ -239,10 +241,12 @@ impl Nftables {
                 request,
                 NfTablesMessage::NewTable(_) | NfTablesMessage::NewChain(_) | NfTablesMessage::NewRule(_)
             );
-            let flags = if creates { NLM_F_CREATE | NLM_F_APPEND } else { 0 };
-            // The kernel reports errors even without NLM_F_ACK. An ack for each request could overflow the receive
-            // buffer.
-            let flags = if index + 1 == count { flags | NLM_F_ACK } else { flags };
+            let mut flags = if creates { NLM_F_CREATE | NLM_F_APPEND } else { 0 };
+            // Only the last request asks for an ack, because one for each could overflow the receive buffer. The kernel
+            // reports errors even without NLM_F_ACK.
+            if index + 1 == count {
+                flags |= NLM_F_ACK;
+            }
             batch.extend(encoded(NetfilterMessage::new(NetfilterHeader::new(family, 0, 0), request), flags));
         }
         batch.extend(encoded(NetfilterMessage::new(subsystem, ControlMessage::BatchEnd), 0));

@@ -48,7 +48,7 @@ impl Plan {
             return Outcome { status: self.status(Mesh::Off), retry: false };
         };
 
-        let (loaded, error) = match nftables.replace(Family::Inet, inet) {
+        let (loaded, port_list_error) = match nftables.replace(Family::Inet, inet) {
             Ok(()) => (inet, None),
             // Do not fall back after a transient error such as ENOMEM: that would replace a loaded port list by a table
             // without one.
@@ -61,9 +61,9 @@ impl Plan {
 
         let mut status = self.status(Mesh::Closed);
         status.rules = loaded.iter().map(|chain| chain.rules.len()).sum();
-        status.ports_closed = status.allow.is_some() && error.is_none();
+        status.ports_closed = status.allow.is_some() && port_list_error.is_none();
         let arp_cause = |error| format!("ARP for the mesh address is answered: {}", cause(error, "the family arp"));
-        status.cause = match error {
+        status.cause = match port_list_error {
             Some(error) => Some(cause(&error, "nft_ct")),
             None => arp_error.as_ref().map(arp_cause),
         };

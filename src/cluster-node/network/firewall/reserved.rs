@@ -45,7 +45,10 @@ pub fn unblock(host: &Host, saved: &str) -> base::Result<bool> {
         return Ok(false);
     };
     let loaded = Nftables::open_for(UNBLOCKING_TABLE).and_then(|nftables| nftables.replace(Family::Inet, &chains));
-    loaded.map(|()| true).map_err(|error| cause(&error, "nft_ct or nft_fib_inet").into())
+    match loaded {
+        Ok(()) => Ok(true),
+        Err(error) => Err(cause(&error, "nft_ct or nft_fib_inet").into()),
+    }
 }
 
 /// Deletes both tables.

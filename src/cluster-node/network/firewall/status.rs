@@ -113,7 +113,7 @@ mod tests {
     use mesh::firewall::ports::Ports;
 
     #[test]
-    fn only_a_list_that_is_not_in_force_is_unhealthy() {
+    fn the_status_is_unhealthy_only_if_a_configured_port_list_is_not_applied() {
         let status = |mesh, allow: bool, ports_closed| {
             let allow = allow.then(|| vec![Ports::SSH]);
             Status { mesh, allow, ports_closed, cause: None, mistakes: Vec::new(), rules: 0 }

@@ -56,7 +56,9 @@ impl Task {
             if !is_transient(&error) {
                 if let Err(error) = Nftables::open().and_then(|nftables| nftables.probe()) {
                     // Without nftables there is no table to restore.
-                    return Plan::new(&self.section, &self.host).refused(&error).status.record(&self.paths);
+                    let outcome = Plan::new(&self.section, &self.host).refused(&error);
+                    outcome.status.record(&self.paths);
+                    return;
                 }
                 warn!("unable to watch the firewall: {}; trying again", reason(&error));
             }
@@ -114,10 +116,14 @@ impl Task {
         let paths = self.paths.clone();
         let host = self.host.clone();
         // A commit may wait for the kernel to load modules, which must not delay the peers.
-        let (mut outcome, retry, plan) =
-            spawn_blocking(move || (plan.apply(&socket), reserved::load(&paths, &socket, &host), plan)).await?;
+        let (mut outcome, should_retry_reserved, plan) = spawn_blocking(move || {
+            let outcome = plan.apply(&socket);
+            let should_retry_reserved = reserved::load(&paths, &socket, &host);
+            (outcome, should_retry_reserved, plan)
+        })
+        .await?;
 
-        outcome.retry |= retry;
+        outcome.retry |= should_retry_reserved;
         outcome.status.record(&self.paths);
         drop(lock);
         sleep(if outcome.retry { RETRY_DELAY } else { RELOAD_DELAY }).await;

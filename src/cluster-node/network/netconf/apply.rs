@@ -44,8 +44,9 @@ pub(super) async fn bring_up(paths: &Paths, links: &Links, dhcp: bool) -> Result
         log_problem(&problem);
     }
 
-    let names = store.state.plan.links.iter().filter(|link| dhcp && link.uses_dhcp());
-    print_text(&names.map(|link| format!("{}\n", link.name)).collect::<String>())
+    let dhcp_links = store.state.plan.links.iter().filter(|link| link.uses_dhcp());
+    let lines: String = if dhcp { dhcp_links.map(|link| format!("{}\n", link.name)).collect() } else { String::new() };
+    print_text(&lines)
 }
 
 /// Logs a problem at the level of its severity.
@@ -76,8 +77,9 @@ pub fn read_settings(paths: &Paths, should_log: bool) -> (Settings, Vec<(std::ne
         Settings::default()
     });
 
-    let config = file.and_then(|file| config_file::effective(paths, file)).map(|(file, _)| file.config);
-    let config = if should_log && settings != Settings::default() { config_file::or_warn(config) } else { config.ok() };
+    let loaded = file.and_then(|file| config_file::effective(paths, file)).map(|(file, _)| file.config);
+    let should_warn = should_log && settings != Settings::default();
+    let config = if should_warn { config_file::or_warn(loaded) } else { loaded.ok() };
     (settings, firewall::cluster_networks(&config.unwrap_or_default()))
 }
 
@@ -170,7 +172,7 @@ pub async fn converge(links: &Links, store: &mut Store) -> io::Result<bool> {
             Ok(true) if !with_new_address.contains(&name) => with_new_address.push(name),
             Ok(_) => {}
             Err(cause) => {
-                let problem = failure(&name, &step, cause);
+                let problem = step_finding(&name, &step, cause);
                 if !failures.contains(&problem) {
                     failures.push(problem);
                 }
@@ -246,7 +248,7 @@ async fn perform(links: &Links, state: &mut NetworkState, name: &str, step: &Ste
 }
 
 /// The problem for a step that the kernel has refused. Only a missing address makes the node unhealthy.
-fn failure(name: &str, step: &Step, cause: io::Error) -> Finding {
+fn step_finding(name: &str, step: &Step, cause: io::Error) -> Finding {
     let message = match cause.raw_os_error() {
         Some(libc::EPERM | libc::EACCES) => format!("unable to {}: {}", step.describe(name), refused(cause)),
         _ => format!(

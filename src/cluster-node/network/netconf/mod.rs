@@ -81,14 +81,18 @@ async fn bring_up(paths: &Paths, env_settings: EnvSettings, dhcp: bool) -> Resul
     match env_settings.address {
         // With a fixed address no interface needs DHCP, so there is nothing to print.
         Some(_) if dhcp => Ok(()),
-        Some(address) => set(&links, &env_settings, address).await,
+        Some(address) => set_fixed_address(&links, &env_settings, address).await,
         None => apply::bring_up(paths, &links, dhcp).await,
     }
 }
 
 /// Gives the interface of the environment its address and the default route.
-async fn set(links: &Links, env_settings: &EnvSettings, (address, prefix): (Ipv4Addr, u8)) -> Result<(), Failure> {
-    let link = wait(links, env_settings.interface.as_deref()).await?;
+async fn set_fixed_address(
+    links: &Links,
+    env_settings: &EnvSettings,
+    (address, prefix): (Ipv4Addr, u8),
+) -> Result<(), Failure> {
+    let link = wait_for_interface(links, env_settings.interface.as_deref()).await?;
     let name = &link.name;
     if !link.up {
         links.set_up(link.index).await.map_err(|cause| failed(&format!("bring {name} up"), refused(cause)))?;
@@ -119,7 +123,7 @@ async fn set(links: &Links, env_settings: &EnvSettings, (address, prefix): (Ipv4
 }
 
 /// Waits until the wanted interface exists.
-async fn wait(links: &Links, wanted: Option<&str>) -> Result<Link, Failure> {
+async fn wait_for_interface(links: &Links, wanted: Option<&str>) -> Result<Link, Failure> {
     // Subscribes before the first read, so that no new interface is missed.
     let mut changes = Changes::listen(wanted).map_err(|error| failed("listen for links", error))?;
     let found = async {
@@ -189,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_asked_is_nothing_but_lo() {
+    fn all_variables_are_optional() {
         assert_eq!(env_settings(&[]), Ok(EnvSettings { address: None, interface: None, gateway: None }));
         assert!(env_settings(&[("NODE_INTERFACE", "eth1")]).is_ok());
     }
@@ -202,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_names_the_variable_and_what_it_should_be() {
+    fn the_error_for_an_invalid_value_names_the_variable() {
         for text in ["10.0.0.1", "10.0.0.1/33", "10.0.0.1/0", "10.0.0/24", "fd00::1/64", "dhcp"] {
             let expected =
                 format!("NODE_ADDRESS is {text:?}, which is not an IPv4 address with a prefix (10.0.0.1/24)");

@@ -126,8 +126,8 @@ async fn update(document: &Document, schedule: &mut Schedule, known: &mut Option
     let had_limits = !limits.is_empty();
 
     let own = document.own.address;
-    let measure = |peer| async move { (peer, measure(own, peer, link_mtu).await) };
-    let mut results = stream::iter(due).map(measure).buffer_unordered(MAX_CONCURRENT);
+    let measure_peer = |peer| async move { (peer, measure(own, peer, link_mtu).await) };
+    let mut results = stream::iter(due).map(measure_peer).buffer_unordered(MAX_CONCURRENT);
     let mut failure = None;
     while let Some((address, result)) = results.next().await {
         let mtu = match result {
@@ -200,12 +200,18 @@ pub async fn any_answers(own: Option<Ipv4Addr>, targets: impl Iterator<Item = Ip
 
 async fn answers_from(own: Option<Ipv4Addr>, peer: Ipv4Addr) -> bool {
     let mut token = Token::default();
-    let (Ok(Some(socket)), Ok(())) = (connect(own, peer).await, getrandom::fill(&mut token)) else { return false };
+    let connected = connect(own, peer).await;
+    let has_token = getrandom::fill(&mut token).is_ok();
+    let Ok(Some(socket)) = connected else { return false };
+    if !has_token {
+        return false;
+    }
+
     let request = echo_request(0, token);
     for _ in 0..CHECK_PINGS {
         // A ping that the kernel refuses counts as lost.
         drop(socket.send(&request).await);
-        if answer(&socket, IP_HEADER_BYTES + request.len(), &[token], CHECK_INTERVAL).await.is_some() {
+        if await_answer(&socket, IP_HEADER_BYTES + request.len(), &[token], CHECK_INTERVAL).await.is_some() {
             return true;
         }
     }
@@ -250,21 +256,21 @@ async fn probe(socket: &UdpSocket, size: usize) -> io::Result<Outcome> {
     drop(socket.send(&echo_request(size, large)).await);
     // Two pings in a row may leave as one GSO packet, which a virtual link passes whatever its MTU is. So the small
     // ping waits.
-    if answer(socket, size, &[large], PAUSE).await.is_some() {
+    if await_answer(socket, size, &[large], PAUSE).await.is_some() {
         return Ok(Outcome::Passed);
     }
 
     drop(socket.send(&echo_request(0, small)).await);
-    Ok(match answer(socket, size, &tokens, PING_TIMEOUT).await {
+    Ok(match await_answer(socket, size, &tokens, PING_TIMEOUT).await {
         // The answer to the large ping may also arrive shortly after that to the small one.
-        Some(token) if token == large || answer(socket, size, &[large], PAUSE).await.is_some() => Outcome::Passed,
+        Some(token) if token == large || await_answer(socket, size, &[large], PAUSE).await.is_some() => Outcome::Passed,
         Some(_) => Outcome::Lost,
         None => Outcome::Silent,
     })
 }
 
 /// Waits for an answer of at most `size` bytes to one of the pings with these `tokens`.
-async fn answer(socket: &UdpSocket, size: usize, tokens: &[Token], limit: Duration) -> Option<Token> {
+async fn await_answer(socket: &UdpSocket, size: usize, tokens: &[Token], limit: Duration) -> Option<Token> {
     let deadline = Instant::now() + limit;
     let mut buffer = vec![0; size];
     loop {
@@ -303,10 +309,15 @@ mod tests {
         let via = Some(relay.name.clone());
         let mut peers = [Peer { name: "far".to_owned(), address: Some(address), via, ..relay.clone() }, relay];
         let before = paths(&peers, 1420);
-        // First the forwarded peer gets another endpoint, and then its relay.
-        for (index, stays) in [(0, true), (1, false)] {
-            peers[index].endpoint = Some(([203, 0, 113, 2], 4711).into());
-            assert_eq!(paths(&peers, 1420)[&address] == before[&address], stays);
-        }
+
+        // The forwarded peer gets another endpoint.
+        peers[0].endpoint = Some(([203, 0, 113, 2], 4711).into());
+        let is_unchanged = paths(&peers, 1420)[&address] == before[&address];
+        assert!(is_unchanged);
+
+        // Its relay gets another endpoint.
+        peers[1].endpoint = Some(([203, 0, 113, 2], 4711).into());
+        let has_changed = paths(&peers, 1420)[&address] != before[&address];
+        assert!(has_changed);
     }
 }

@@ -90,14 +90,15 @@ async fn ask(own: Ipv4Addr, peers: Vec<(String, Ipv4Addr)>, limit: Duration) -> 
     while !pending.is_empty() && Instant::now() < deadline {
         let Ok(Ok((length, from))) = timeout_at(deadline, socket.recv_from(&mut buffer)).await else { break };
         let Some((nonce, reading)) = buffer.get(..length).and_then(clocks::parse_reply) else { continue };
+        let request_index = pending.iter().position(|(_, to, sent_nonce)| *to == from && *sent_nonce == nonce);
         // An answer that is read late, because this process was not scheduled, says little about the present.
-        let at = pending.iter().position(|(_, to, sent)| (*to, *sent) == (from, nonce));
-        if let Some(at) = at
+        if let Some(index) = request_index
             && Instant::now() <= deadline
         {
             // The peer is assumed to have read its clock halfway between the request and the reply.
             let read_at = Time::from_millis(sent_at.millis().midpoint(clock::clocks().boot().millis()));
-            answers.push(Answer { name: pending.swap_remove(at).0, reading, read_at });
+            let (name, ..) = pending.swap_remove(index);
+            answers.push(Answer { name, reading, read_at });
         }
     }
     Ok(answers)

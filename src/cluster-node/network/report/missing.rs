@@ -63,17 +63,8 @@ mod tests {
         let name = "Al's pc".to_owned();
         let node_id = mesh::Identity::from_seed(&[1; 32]).node_id().clone();
 
-        let all = findings(&vec![
-            Missing {
-                name,
-                node_id,
-                last_seen: None,
-                left: false,
-                is_left_out: false,
-                addresses: Vec::new()
-            };
-            11
-        ]);
+        let member = Missing { name, node_id, last_seen: None, left: false, is_left_out: false, addresses: Vec::new() };
+        let all = findings(&vec![member; 11]);
 
         let all: Vec<String> = all.iter().map(ToString::to_string).collect();
         assert!(all[0].ends_with(r"node-agent remove 'Al'\''s pc'"), "{all:?}");

@@ -136,7 +136,7 @@ impl Document {
             *gossip.entry(member.status.word().to_owned()).or_insert(0) += 1;
         }
 
-        let alive = |member: &Member| member.name != record.name && member.status == Status::Alive;
+        let is_live_other = |member: &Member| member.name != record.name && member.status == Status::Alive;
         let tags: BTreeMap<&str, &Tags> = members.iter().map(|member| (member.name.as_str(), &*member.tags)).collect();
         let tag = |name: &str, key: &str| tags.get(name)?.get(key).cloned();
         let announced = |name: &str, key: &str| record::announced(tags.get(name)?, key);
@@ -184,7 +184,7 @@ impl Document {
                 public_address: None,
             },
             gossip,
-            asking: if members.iter().any(alive) { Vec::new() } else { targets.to_vec() },
+            asking: if members.iter().any(is_live_other) { Vec::new() } else { targets.to_vec() },
             alone_since: None,
             searching: false,
             peers,
@@ -231,17 +231,17 @@ impl Document {
             // stays.
             peer.handshake = corrected.or(on_device).or(peer.handshake);
 
-            // The session of a node that has failed stays valid for three minutes, so it does not show that the node is
-            // alive.
             let has_traffic = |seen: &ObservedPeer| peer.lost.is_some_and(|lost| has_traffic_since(lost, seen));
             let failed = peer.status == Status::Failed.word() || peer.lost.is_some();
             let is_live = |seen: &ObservedPeer| corrected.is_some() || has_live_session(seen, now);
             peer.connected = match peer.via {
                 // For a forwarded path, `Document::paths` has recorded whether the peer answers.
                 Some(_) => peer.connected && peer.present && !failed,
-                // A session stays valid after its path has broken, so an outage overrides it.
                 None => {
+                    // The session of a failed node stays valid for three minutes, so only new traffic shows that such a
+                    // node is alive.
                     let is_working = seen.is_some_and(|seen| is_live(seen) && (!failed || has_traffic(seen)));
+                    // A session also stays valid after its path has broken, so an outage overrides it.
                     peer.outage.is_none() && is_working
                 }
             };

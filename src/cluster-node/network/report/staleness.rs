@@ -59,7 +59,7 @@ mod tests {
     use super::{Freshness, Time};
 
     #[test]
-    fn a_report_is_an_answer_for_a_minute_and_a_half() {
+    fn a_report_is_stale_after_90_seconds_or_a_reboot() {
         assert_eq!(Freshness::default().stale(Time::from_secs(1000)), None);
         let news = Freshness { heard: Some(Time::from_secs(1000)), ..Freshness::default() };
         assert_eq!([1000, 1089].map(|now| news.stale(Time::from_secs(now))), [None, None]);
@@ -68,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn gossip_may_restart_and_not_stay_away() {
+    fn a_report_is_stale_after_a_long_silence_of_gossip_but_not_a_short_one() {
         let news = Freshness {
             heard: Some(Time::from_secs(1000)),
             silent: Some(Time::from_secs(1050)),

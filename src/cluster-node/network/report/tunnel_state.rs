@@ -148,16 +148,16 @@ mod tests {
         (peer, document.own)
     }
 
-    fn outcome(change: impl FnOnce(&mut Peer, &mut Own)) -> (&'static str, Option<String>) {
+    fn state_and_reason(change: impl FnOnce(&mut Peer, &mut Own)) -> (&'static str, Option<String>) {
         let (mut peer, mut own) = peer();
         change(&mut peer, &mut own);
         (State::of(&peer).word(), why(&peer, &own, NOW))
     }
 
     #[test]
-    fn each_reason_is_reported_in_the_order_in_which_it_counts() {
+    fn each_cause_of_a_missing_tunnel_has_its_state_and_reason() {
         let outcome = |change: fn(&mut Peer, &mut Own)| {
-            let (state, why) = outcome(change);
+            let (state, why) = state_and_reason(change);
             (state, why.unwrap_or_default())
         };
         let is = |state, why: &str| (state, why.to_owned());
@@ -200,8 +200,8 @@ mod tests {
     }
 
     #[test]
-    fn a_tunnel_that_stands_needs_no_reason_also_when_gossip_failed() {
-        let outcome = outcome(|peer, _| {
+    fn a_connected_tunnel_has_no_reason_even_if_gossip_shows_the_peer_as_failed() {
+        let outcome = state_and_reason(|peer, _| {
             peer.connected = true;
             peer.handshake = Some(NOW - Duration::from_secs(20));
             peer.status = "failed".to_owned();

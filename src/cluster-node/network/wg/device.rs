@@ -90,14 +90,17 @@ impl Device {
         }
 
         // Repeats the operations one by one, so that one bad peer does not hold up the others.
-        let mut first = Ok(());
+        let mut outcome = Ok(());
         for operation in operations {
-            if let Err(cause) = self.attempt(std::slice::from_ref(operation)).await {
+            let attempted = self.attempt(std::slice::from_ref(operation)).await;
+            if let Err(cause) = attempted
+                && outcome.is_ok()
+            {
                 let what = format!("changing the peer {}", operation.key());
-                first = first.and_then(|()| Err(self.failed(&what, cause)));
+                outcome = Err(self.failed(&what, cause));
             }
         }
-        first
+        outcome
     }
 
     /// Sets the private key, which must be clamped, and the port. `None` keeps the current one.

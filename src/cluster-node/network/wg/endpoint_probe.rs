@@ -100,7 +100,8 @@ async fn probe(
         let (initiation, handshake) =
             Handshake::begin(&own, &key, &psk, &ephemeral, sender_index, tai64_offset + clock::unix_time().secs());
         for endpoint in endpoints {
-            if let Some(socket) = if endpoint.is_ipv4() { &v4 } else { &v6 } {
+            let socket = if endpoint.is_ipv4() { &v4 } else { &v6 };
+            if let Some(socket) = socket {
                 // An endpoint to which nothing can be sent does not answer.
                 drop(socket.send_to(&initiation, endpoint).await);
             }
@@ -116,7 +117,7 @@ async fn probe(
             }
         };
         let Ok(received) = timeout_at(until, received).await else { return };
-        // This is an ICMP error for an earlier packet.
+        // An error here is an ICMP error for an earlier packet.
         let Ok((bytes, from)) = received else { continue };
 
         if let Some(key) = answered(&mut handshakes, &bytes) {
@@ -143,8 +144,9 @@ async fn receive(socket: Option<&UdpSocket>) -> io::Result<(Vec<u8>, SocketAddr)
 fn answered(handshakes: &mut PendingHandshakes, bytes: &[u8]) -> Option<WgKey> {
     // Bytes 8 to 11 of a response repeat the sender index of the initiation.
     let sender_index: [u8; 4] = bytes.get(8..12)?.try_into().ok()?;
-    let (key, _) = handshakes.get(&sender_index).filter(|(_, handshake)| handshake.is_answered_by(bytes))?;
-    let key = *key;
-    handshakes.remove(&sender_index);
-    Some(key)
+    let (_, handshake) = handshakes.get(&sender_index)?;
+    if !handshake.is_answered_by(bytes) {
+        return None;
+    }
+    handshakes.remove(&sender_index).map(|(key, _)| key)
 }

@@ -52,7 +52,8 @@ pub async fn enable_host_ipv6(interface: &str, mark: &Path) -> io::Result<()> {
     let is_routed =
         |address: &IpAddr| matches!(address, IpAddr::V6(v6) if !v6.is_unicast_link_local() && !v6.is_loopback());
     let has_network = |index: u32| addresses.iter().any(|own| own.index == index && is_routed(&own.address));
-    if all.iter().filter(|link| link.name != interface && has_network(link.index)).count() > 1 {
+    let other_networks = all.iter().filter(|link| link.name != interface && has_network(link.index)).count();
+    if other_networks > 1 {
         return Err(io::Error::other("this host would also route between its other IPv6 networks"));
     }
 

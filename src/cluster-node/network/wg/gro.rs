@@ -41,7 +41,8 @@ struct Segment {
     headers: usize,
     payload: usize,
     sequence: u32,
-    /// The PSH flag: the data must be delivered at once.
+    /// The PSH flag: the data must be delivered at once. [`MergedPacket::close`] also sets it on the first segment, to
+    /// stop further merging.
     pushes: bool,
 }
 
@@ -84,7 +85,7 @@ impl MergedPacket {
             && (first.ip, first.headers) == (segment.ip, segment.headers)
             && segment.payload <= first.payload
             && before.len() + segment.payload <= MAX_PACKET_BYTES
-            && fields(first).iter().all(|(from, to)| before.get(*from..*to) == packet.get(*from..*to))
+            && fields_that_must_match(first).iter().all(|(from, to)| before.get(*from..*to) == packet.get(*from..*to))
     }
 
     /// Accepts no further packets. Copies the PSH flag to the header if `pushes`.
@@ -186,12 +187,13 @@ impl Segment {
 
 /// The byte ranges that must be equal in merged packets: everything except lengths, checksums, sequence number, window
 /// and IPv4 identification.
-fn fields(segment: Segment) -> [(usize, usize); 5] {
+fn fields_that_must_match(segment: Segment) -> [(usize, usize); 5] {
     let Segment { ip, headers, .. } = segment;
-    // Each range is (start, end). The TCP ranges: the ports, the acknowledgement number with the data offset, and the
-    // options.
-    let tcp = [(ip, ip + 4), (ip + 8, ip + TCP_FLAGS_OFFSET), (ip + 20, headers)];
-    let [ports, acknowledged, options] = tcp;
+    // Each range is (start, end).
+    let ports = (ip, ip + 4);
+    // The acknowledgement number, and the data offset after it.
+    let acknowledged = (ip + 8, ip + TCP_FLAGS_OFFSET);
+    let options = (ip + 20, headers);
     match ip {
         // Everything but the payload length.
         IPV6_HEADER_BYTES => [(0, 4), (6, IPV6_HEADER_BYTES), ports, acknowledged, options],
@@ -299,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_joined_is_cut_into_the_same_packets() {
+    fn a_merged_packet_splits_into_the_original_packets() {
         for ipv6 in [false, true] {
             let data = |size: usize| (0..size).map(|at| (at * 31 % 251) as u8).collect::<Vec<_>>();
             let part = |sequence, flags, size| packet(ipv6, sequence, flags, &data(size));
@@ -348,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn the_checksums_of_the_whole_are_those_that_the_kernel_completes() {
+    fn a_merged_packet_has_valid_checksums_once_the_kernel_completes_them() {
         for ipv6 in [false, true] {
             let packets = [packet(ipv6, 1, ACK, &[7; 100]), packet(ipv6, 101, ACK, &[9; 51])];
             let [buffer] = written(&packets).try_into().unwrap();
@@ -376,7 +378,7 @@ mod tests {
     }
 
     #[test]
-    fn the_cutter_makes_the_packets_that_were_joined() {
+    fn the_splitter_restores_merged_packets() {
         // These packets use the sequence number as the IPv4 identification, which the splitter increases by one per
         // packet. So IPv4 packets need a size of 1.
         for (ipv6, size) in [(false, 1_u32), (true, 1), (true, 99), (true, 1300)] {
@@ -389,7 +391,7 @@ mod tests {
     }
 
     #[test]
-    fn the_cutter_completes_the_checksum_of_a_single_packet() {
+    fn the_splitter_completes_the_checksum_of_a_single_packet() {
         for (ipv6, size) in [(false, 0), (false, 51), (true, 1300)] {
             let packet = packet(ipv6, 1, ACK, &vec![5; size]);
             let ip = if ipv6 { IPV6_HEADER_BYTES } else { IPV4_HEADER_BYTES };
@@ -412,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn the_cutter_makes_no_packet_of_what_is_cut_off() {
+    fn the_splitter_rejects_truncated_headers_and_a_segment_size_of_zero() {
         let [passed] = written(&[packet(true, 1, ACK, &[1; 99]), packet(true, 100, ACK, &[2; 99])]).try_into().unwrap();
         assert_eq!(packets(&passed).len(), 2);
         for length in 0..VIRTIO_NET_HDR_LEN + IPV6_HEADER_BYTES + 32 {

@@ -88,8 +88,10 @@ impl PacketSplitter {
 
         let size = usize::from(header.gso_size);
         let payload = packet.len().checked_sub(headers)?;
-        // Rounds up. Unlike `div_ceil`, this does not panic if `size` is 0.
-        let count = (payload + size).checked_sub(1)?.checked_div(size)?;
+        if size == 0 {
+            return None;
+        }
+        let count = payload.div_ceil(size);
         self.parts.extend((0..count).map(|_| SegmentBuffer(self.pool.zeroes(headers + size))));
         self.sizes.resize(count, 0);
         let ipv6 = packet.first()? >> 4 == 6;

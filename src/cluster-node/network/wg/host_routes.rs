@@ -40,10 +40,10 @@ pub async fn held(interface: &str) -> io::Result<Vec<HostNetwork>> {
     }
 
     for route in links.routes().await? {
-        if let Some(MainRoute { network, prefix, over }) = described(&route) {
+        if let Some(MainRoute { network, prefix, over }) = parse_main_route(&route) {
             let others: Vec<String> = over.iter().map(|index| name(*index)).filter(|name| name != interface).collect();
-            // Leaves out only the routes that use nothing but the mesh's interface.
-            if over.is_empty() || !others.is_empty() {
+            let is_only_over_mesh = !over.is_empty() && others.is_empty();
+            if !is_only_over_mesh {
                 found.push(HostNetwork::Route(network, prefix, others.into_iter().next()));
             }
         }
@@ -84,7 +84,7 @@ struct MainRoute {
 }
 
 /// Parses a route; `None` if it is local, for broadcasts, or in another table.
-fn described(route: &RouteMessage) -> Option<MainRoute> {
+fn parse_main_route(route: &RouteMessage) -> Option<MainRoute> {
     let mut table = u32::from(route.header.table);
     let mut network = Ipv4Addr::UNSPECIFIED;
     let mut over = Vec::new();
@@ -110,7 +110,7 @@ fn described(route: &RouteMessage) -> Option<MainRoute> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Builder, MainRoute, described, holdings};
+    use super::{Builder, MainRoute, holdings, parse_main_route};
     use netlink_packet_route::AddressFamily;
     use netlink_packet_route::route::{RouteAddress, RouteAttribute, RouteMessage, RouteType};
 
@@ -134,16 +134,16 @@ mod tests {
     }
 
     #[test]
-    fn only_what_the_main_table_leads_away_counts() {
+    fn local_and_broadcast_routes_and_other_tables_are_left_out() {
         let network = "10.42.7.0".parse().unwrap();
         let to = || RouteAttribute::Destination(RouteAddress::Inet(network));
         let over = RouteAttribute::Oif(3);
 
         // 254 is the main table, and 255 the local one. 252 stands for a table whose number is in an attribute.
         let main = route(254, RouteType::Unicast, vec![to(), over.clone()]);
-        assert_eq!(described(&main), Some(MainRoute { network, prefix: 24, over: vec![3] }));
+        assert_eq!(parse_main_route(&main), Some(MainRoute { network, prefix: 24, over: vec![3] }));
         assert_eq!(
-            described(&route(254, RouteType::BlackHole, vec![to()])),
+            parse_main_route(&route(254, RouteType::BlackHole, vec![to()])),
             Some(MainRoute { network, prefix: 24, over: vec![] })
         );
 
@@ -154,7 +154,7 @@ mod tests {
             route(52, RouteType::Unicast, vec![to(), over]),
             route(252, RouteType::Unicast, large),
         ] {
-            assert_eq!(described(&other), None, "{other:?}");
+            assert_eq!(parse_main_route(&other), None, "{other:?}");
         }
     }
 }

@@ -233,18 +233,18 @@ fn pieces(operation: &Operation) -> Vec<WireguardPeer> {
         ])],
         Operation::Add(PeerSpec { key, endpoint, allowed, keepalive, psk }) => {
             let psk = Some(psk).filter(|psk| psk.is_some());
-            peer(*key, WireguardPeerFlags::empty(), *endpoint, Some(*keepalive), Some(allowed), psk)
+            peer_entries(*key, WireguardPeerFlags::empty(), *endpoint, Some(*keepalive), Some(allowed), psk)
         }
         // Only for existing peers: one that was removed in the meantime must not come back without addresses.
         Operation::Update { key, endpoint, allowed, keepalive, psk } => {
-            peer(*key, WireguardPeerFlags::UpdateOnly, *endpoint, *keepalive, allowed.as_ref(), psk.as_ref())
+            peer_entries(*key, WireguardPeerFlags::UpdateOnly, *endpoint, *keepalive, allowed.as_ref(), psk.as_ref())
         }
     }
 }
 
 /// The entries that set these values of a peer. Networks beyond the first [`MAX_NETWORKS_PER_MESSAGE`] get entries of
 /// their own.
-fn peer(
+fn peer_entries(
     key: WgKey,
     flags: WireguardPeerFlags,
     endpoint: Option<std::net::SocketAddr>,
@@ -320,7 +320,7 @@ fn merge_dump(pieces: Vec<Vec<WireguardAttribute>>) -> Observed {
                         observed.peers.len() - 1
                     });
                     if let Some(peer) = observed.peers.get_mut(index) {
-                        read(peer, attributes.0);
+                        fill_peer(peer, attributes.0);
                     }
                 }
             }
@@ -346,7 +346,7 @@ fn empty_peer(key: WgKey) -> ObservedPeer {
 }
 
 /// Sets the values of `peer` that are among the attributes.
-fn read(peer: &mut ObservedPeer, attributes: Vec<WireguardPeerAttribute>) {
+fn fill_peer(peer: &mut ObservedPeer, attributes: Vec<WireguardPeerAttribute>) {
     for attribute in attributes {
         match attribute {
             WireguardPeerAttribute::Endpoint(endpoint) => peer.endpoint = Some(endpoint),
@@ -435,7 +435,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_made_anew_comes_in_a_message_of_its_own() {
+    fn the_removal_and_the_addition_of_one_peer_are_separate_messages() {
         let spec = spec(1, vec![v4(1)]);
         let made = batches(&[Operation::Remove(spec.key), Operation::Add(spec)]);
         assert_eq!(made.len(), 2);
@@ -472,7 +472,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_with_very_many_networks_is_cut_and_replaces_only_once() {
+    fn many_networks_are_split_into_messages_and_only_the_first_replaces_the_list() {
         let all: Vec<(IpAddr, u8)> = (0..1000_u128).map(|n| (Ipv6Addr::from_bits(n).into(), 128)).collect();
         let batches = batches(&[Operation::Add(spec(1, all.clone()))]);
         assert_eq!(batches.len(), 3);

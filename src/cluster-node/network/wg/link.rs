@@ -190,11 +190,12 @@ impl Links {
             }
         }
 
-        // When the first address of a network is removed, the kernel also removes the later ones of that network. So
-        // `address` may be gone, and is added again.
         if present && !changed {
             return Ok(false);
         }
+
+        // Adds `address` even if it was present: when the first address of a network is removed, the kernel also
+        // removes the later ones of that network.
         self.handle.address().add(index, address, prefix).replace().execute().await.map_err(cause)?;
         Ok(true)
     }

@@ -116,7 +116,7 @@ mod tests {
     use super::mtu;
 
     #[test]
-    fn a_packet_fits_into_one_below() {
+    fn the_mtu_is_that_of_the_underlay_minus_the_overhead_within_limits() {
         // Each case has the MTU of the underlay, and that of the mesh's interface.
         let cases = [(None, 1420), (Some(1500), 1420), (Some(1460), 1380), (Some(1450), 1370), (Some(1280), 1200)];
         for (below, inside) in cases {

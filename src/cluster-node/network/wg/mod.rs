@@ -128,8 +128,8 @@ async fn configure_link(settings: &Settings, links: &Links) -> Result<Configured
         changed.push("its mark");
     }
 
-    let set = links.set_address(index, *address, *prefix).await;
-    if set.map_err(refused_at(&format!("setting the address {address}/{prefix}")))? {
+    let has_changed = links.set_address(index, *address, *prefix).await;
+    if has_changed.map_err(refused_at(&format!("setting the address {address}/{prefix}")))? {
         changed.push("its address");
     }
 
@@ -159,18 +159,14 @@ async fn configure_link(settings: &Settings, links: &Links) -> Result<Configured
 
     // `set_ula` checks the MTU, so it must see the new one.
     let configured = Link { mtu: Some(mtu), ..link };
-    let lacks_ipv6 = match settings.ula {
-        Some(ula) => match set_ula(links, &configured, ula).await {
-            Ok(set) => {
-                if set {
-                    changed.push("its IPv6 address");
-                }
-                None
-            }
-            Err(cause) => Some(cause),
-        },
-        None => None,
-    };
+    let mut lacks_ipv6 = None;
+    if let Some(ula) = settings.ula {
+        match set_ula(links, &configured, ula).await {
+            Ok(true) => changed.push("its IPv6 address"),
+            Ok(false) => {}
+            Err(cause) => lacks_ipv6 = Some(cause),
+        }
+    }
 
     let ula = if lacks_ipv6.is_none() { settings.ula } else { None };
     for (source, length) in [(Some(IpAddr::V4(*address)), *prefix), (ula.map(IpAddr::V6), ula::PREFIX_LENGTH)] {

@@ -94,8 +94,8 @@ impl UdpSend for Sender {
                 Ok(()) => drop(packets.drain(..count)),
                 Err(error) => {
                     // EIO: the network device cannot compute checksums. ENOPROTOOPT: the kernel is older than 4.18.
-                    let unsupported = [Errno::EIO, Errno::ENOPROTOOPT].map(|errno| Some(errno as i32));
-                    if unsupported.contains(&error.raw_os_error()) {
+                    let errno = error.raw_os_error();
+                    if errno == Some(Errno::EIO as i32) || errno == Some(Errno::ENOPROTOOPT as i32) {
                         self.has_gso.store(false, Ordering::Relaxed);
                     }
                     break;
@@ -203,16 +203,13 @@ impl ReceiveBuffers {
         let mut sources = sources.lock().ok();
         let now = Instant::now();
         for message in received {
-            let (Some(bytes), Some(from)) =
-                (message.iovs().next(), message.address.as_ref().and_then(address::of_peer))
-            else {
-                continue;
-            };
+            let Some(bytes) = message.iovs().next() else { continue };
+            let Some(from) = message.address.as_ref().and_then(address::of_peer) else { continue };
 
             let mut size = None;
             for control in message.cmsgs().into_iter().flatten() {
-                if let ControlMessageOwned::UdpGroSegments(bytes) = control {
-                    size = usize::try_from(bytes).ok();
+                if let ControlMessageOwned::UdpGroSegments(segment_bytes) = control {
+                    size = usize::try_from(segment_bytes).ok();
                 } else if let (Some(sources), Some(destination)) = (&mut sources, reply_source::destination(&control)) {
                     sources.received(bytes, from, destination, now);
                 }

@@ -57,13 +57,14 @@ struct Shared {
 impl Writer {
     fn new(device: Arc<AsyncDevice>) -> Writer {
         let shared = Arc::new(Shared { device, merged: Mutex::default(), pending: Notify::new() });
-        let flushed = Arc::clone(&shared);
+        let task_shared = Arc::clone(&shared);
         // This task runs when the sending task has no more packets.
         let flush = tokio::spawn(async move {
             loop {
-                flushed.pending.notified().await;
+                task_shared.pending.notified().await;
+                let mut merged = task_shared.merged.lock().await;
                 // If the error persists, the next packet reports it.
-                let _ = flushed.write(&mut *flushed.merged.lock().await).await;
+                let _ = task_shared.write(&mut merged).await;
             }
         });
         Writer { shared, flush }
@@ -98,6 +99,8 @@ impl IpSend for Writer {
             }
             return Ok(());
         }
+
+        // The packet cannot be merged: the earlier ones are written, and it becomes the first of the next.
         let written = self.shared.write(&mut merged).await;
         merged.add(&packet);
         self.shared.pending.notify_one();

@@ -42,14 +42,14 @@ pub fn is_forbidden(socket: &Path) -> bool {
 /// Reads the state of the device. ENOENT or ECONNREFUSED if no process serves it.
 pub async fn dump(socket: &Path) -> io::Result<Observed> {
     let text = ask(socket, "get=1\n\n").await?;
-    parsed(&text)
+    parse_answer(&text)
 }
 
 /// Performs the operations in order, up to [`MAX_OPERATIONS_PER_REQUEST`] in one request.
 pub async fn apply(socket: &Path, operations: &[Operation]) -> io::Result<()> {
     for request in requests(operations) {
         let text = ask(socket, &request).await?;
-        parsed(&text)?;
+        parse_answer(&text)?;
     }
     Ok(())
 }
@@ -66,7 +66,7 @@ pub async fn configure(socket: &Path, key: Option<&Zeroizing<[u8; 32]>>, port: O
     }
     request.push('\n');
     let text = ask(socket, &request).await?;
-    parsed(&text).map(drop)
+    parse_answer(&text).map(drop)
 }
 
 /// Sends one request and returns the answer, without the empty line at its end.
@@ -96,26 +96,26 @@ fn requests(operations: &[Operation]) -> Vec<Zeroizing<String>> {
     let mut keys: BTreeSet<WgKey> = BTreeSet::new();
     for operation in operations {
         if keys.len() >= MAX_OPERATIONS_PER_REQUEST || keys.contains(operation.key()) {
-            all.push(ended(&mut text));
+            all.push(take_request(&mut text));
             keys.clear();
         }
         keys.insert(*operation.key());
-        put(&mut text, operation);
+        append_operation(&mut text, operation);
     }
     if !text.is_empty() {
-        all.push(ended(&mut text));
+        all.push(take_request(&mut text));
     }
     all
 }
 
 /// Makes a complete `set` request of the lines in `text`, and leaves `text` empty.
-fn ended(text: &mut Zeroizing<String>) -> Zeroizing<String> {
+fn take_request(text: &mut Zeroizing<String>) -> Zeroizing<String> {
     let body = std::mem::take(text);
     Zeroizing::new(format!("set=1\n{}\n", body.as_str()))
 }
 
 /// Appends the lines of one operation.
-fn put(text: &mut String, operation: &Operation) {
+fn append_operation(text: &mut String, operation: &Operation) {
     let mut line = |key: &str, value: &dyn std::fmt::Display| {
         // A write to a string cannot fail.
         let _ = writeln!(text, "{key}={value}");
@@ -155,24 +155,24 @@ fn put(text: &mut String, operation: &Operation) {
 }
 
 /// Parses an answer. Fails with the errno that the answer contains.
-fn parsed(text: &str) -> io::Result<Observed> {
+fn parse_answer(text: &str) -> io::Result<Observed> {
     let mut observed = Observed::default();
     for line in text.lines() {
         let Some((name, value)) = line.split_once('=') else { continue };
         match name {
-            "errno" => match number(name, value)? {
+            "errno" => match parse_value(name, value)? {
                 0_i32 => {}
                 code => return Err(io::Error::from_raw_os_error(code.abs())),
             },
             "private_key" => {
-                let mut secret = unhex(value).ok_or_else(|| wrong(name))?;
+                let mut secret = unhex(value).ok_or_else(|| invalid_value(name))?;
                 let public = x25519_dalek::PublicKey::from(&x25519_dalek::StaticSecret::from(secret));
                 secret.zeroize();
                 observed.public_key = Some(WgKey(public.to_bytes()));
             }
-            "listen_port" => observed.port = number(name, value)?,
+            "listen_port" => observed.port = parse_value(name, value)?,
             "public_key" => {
-                let key = WgKey(unhex(value).ok_or_else(|| wrong(name))?);
+                let key = WgKey(unhex(value).ok_or_else(|| invalid_value(name))?);
                 let endpoint = None;
                 let allowed = Vec::new();
                 observed.peers.push(ObservedPeer {
@@ -199,27 +199,27 @@ fn parsed(text: &str) -> io::Result<Observed> {
 /// Sets the value of `peer` that a line of the answer contains.
 fn read(peer: &mut ObservedPeer, name: &str, value: &str) -> io::Result<()> {
     match name {
-        "endpoint" => peer.endpoint = Some(number(name, value)?),
-        "preshared_key" => peer.psk = Psk::new(unhex(value).ok_or_else(|| wrong(name))?),
-        "persistent_keepalive_interval" => peer.keepalive = number(name, value)?,
+        "endpoint" => peer.endpoint = Some(parse_value(name, value)?),
+        "preshared_key" => peer.psk = Psk::new(unhex(value).ok_or_else(|| invalid_value(name))?),
+        "persistent_keepalive_interval" => peer.keepalive = parse_value(name, value)?,
         "last_handshake_time_sec" => {
-            peer.handshake = Some(number(name, value)?).filter(|seconds| *seconds > 0).map(UnixTime::from_secs);
+            peer.handshake = Some(parse_value(name, value)?).filter(|seconds| *seconds > 0).map(UnixTime::from_secs);
         }
-        "rx_bytes" => peer.rx = number(name, value)?,
-        "tx_bytes" => peer.tx = number(name, value)?,
-        "allowed_ip" => peer.allowed.push(parse_cidr(value).ok_or_else(|| wrong(name))?),
+        "rx_bytes" => peer.rx = parse_value(name, value)?,
+        "tx_bytes" => peer.tx = parse_value(name, value)?,
+        "allowed_ip" => peer.allowed.push(parse_cidr(value).ok_or_else(|| invalid_value(name))?),
         // Newer versions of the protocol have further names.
         _ => {}
     }
     Ok(())
 }
 
-fn number<T: std::str::FromStr>(name: &str, value: &str) -> io::Result<T> {
-    value.parse().map_err(|_| wrong(name))
+fn parse_value<T: std::str::FromStr>(name: &str, value: &str) -> io::Result<T> {
+    value.parse().map_err(|_| invalid_value(name))
 }
 
 /// The error for a value that cannot be parsed.
-fn wrong(name: &str) -> io::Error {
+fn invalid_value(name: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("the device answered with an invalid {name}"))
 }
 
@@ -243,7 +243,7 @@ fn unhex(text: &str) -> Option<[u8; 32]> {
 
 #[cfg(test)]
 mod tests {
-    use super::{parsed, requests};
+    use super::{parse_answer, requests};
     use base::UnixTime;
     use mesh::Psk;
     use mesh::peers::{Observed, ObservedPeer, Operation, PeerSpec, WgKey};
@@ -310,7 +310,7 @@ allowed_ip=fd12::4/128
     }
 
     #[test]
-    fn a_peer_made_anew_takes_two_requests() {
+    fn the_removal_and_the_addition_of_one_peer_are_separate_requests() {
         let spec = PeerSpec { key: WgKey([1; 32]), endpoint: None, allowed: vec![], keepalive: 0, psk: Psk::none() };
 
         let made_anew = requests(&[Operation::Remove(spec.key), Operation::Add(spec)]);
@@ -359,7 +359,7 @@ a_key_of_tomorrow=1
 errno=0
 
 ";
-        let observed = parsed(text).expect("an answer");
+        let observed = parse_answer(text).expect("an answer");
         let clamped = {
             let mut key = [0; 32];
             key[31] = 0x40;
@@ -400,15 +400,15 @@ errno=0
     #[test]
     fn an_error_number_is_an_error() {
         for text in ["errno=98\n\n", "errno=-98\n\n"] {
-            let error = parsed(text).expect_err("an error");
+            let error = parse_answer(text).expect_err("an error");
             assert_eq!(error.raw_os_error(), Some(libc::EADDRINUSE), "{text}");
         }
     }
 
     #[test]
-    fn nonsense_is_an_error_that_names_the_key_and_not_the_value() {
+    fn the_error_for_an_invalid_value_names_only_its_key() {
         for text in ["private_key=12\n", "listen_port=99999\n", "public_key=zz\n"] {
-            let error = parsed(text).expect_err("an error").to_string();
+            let error = parse_answer(text).expect_err("an error").to_string();
             let name = text.split('=').next().expect("a key");
             assert_eq!(error, format!("the device answered with an invalid {name}"));
         }

@@ -60,7 +60,7 @@ async fn bring_up(settings: &Settings, userspace: bool, links: &Links) -> Result
     let present = links.find(name).await.map_err(|cause| Error::refused("reading the link", cause))?;
     match present {
         Some(link) => match link.kind.as_deref() {
-            Some("wireguard") => adopt(settings, &link).await?,
+            Some("wireguard") => check_ownership(settings, &link).await?,
             Some("tun") if settings.marked(&link) => {
                 return in_user_space(settings, userspace, links).await;
             }
@@ -79,7 +79,7 @@ async fn bring_up(settings: &Settings, userspace: bool, links: &Links) -> Result
 }
 
 /// Fails if an existing WireGuard interface is not ours: it needs our mark or our key.
-async fn adopt(settings: &Settings, link: &Link) -> Result<(), Error> {
+async fn check_ownership(settings: &Settings, link: &Link) -> Result<(), Error> {
     if settings.marked(link) {
         return Ok(());
     }
@@ -146,14 +146,14 @@ async fn take_down(settings: &Settings, links: &Links) -> Result<(), Error> {
     let socket = uapi::socket(name);
     let Some(link) = present else {
         if !uapi::answers(&socket).await {
-            remove(&socket);
+            remove_socket(&socket);
         }
         return Ok(());
     };
 
     match link.kind.as_deref() {
         Some("wireguard") => {
-            adopt(settings, &link).await?;
+            check_ownership(settings, &link).await?;
             // This mark tells `node-agent start` that the interface is deleted on purpose.
             let marked = links.set_alias(link.index, &settings.removal_mark()).await;
             marked.map_err(|cause| Error::refused("marking the link", cause))?;
@@ -163,9 +163,9 @@ async fn take_down(settings: &Settings, links: &Links) -> Result<(), Error> {
         }
         Some("tun") if settings.marked(&link) => {
             if uapi::answers(&socket).await {
-                remove_link(settings, links, &link).await?;
+                stop_userspace_process(settings, links, &link).await?;
             } else {
-                remove(&socket);
+                remove_socket(&socket);
             }
         }
         _ => return Err(Error::Foreign(name.clone(), described(&link))),
@@ -175,7 +175,7 @@ async fn take_down(settings: &Settings, links: &Links) -> Result<(), Error> {
 }
 
 /// Asks the process that serves the interface to exit, and waits for that with a timeout.
-async fn remove_link(settings: &Settings, links: &Links, link: &Link) -> Result<(), Error> {
+async fn stop_userspace_process(settings: &Settings, links: &Links, link: &Link) -> Result<(), Error> {
     let read = |cause| Error::refused("reading the link", cause);
     let mut changes = changes(&settings.interface).await?;
     let marked = links.set_alias(link.index, &settings.removal_mark()).await;
@@ -205,7 +205,7 @@ async fn remove_link(settings: &Settings, links: &Links, link: &Link) -> Result<
 }
 
 /// Removes the socket. It is not an error if it is gone already.
-fn remove(socket: &std::path::Path) {
+fn remove_socket(socket: &std::path::Path) {
     match std::fs::remove_file(socket) {
         Err(cause) if cause.kind() != io::ErrorKind::NotFound => {
             log::warn!("unable to remove {}: {cause}; going on", socket.display());

@@ -87,7 +87,7 @@ pub async fn serve(settings: &Settings, is_requested: bool, links: &Links) -> Re
     let served = async {
         let (client, server) = UapiServer::new();
         let Tun { writer, reader, mtu } =
-            Tun::create(&settings.interface).map_err(|cause| opened(&settings.interface, cause))?;
+            Tun::create(&settings.interface).map_err(|cause| tun_error(&settings.interface, cause))?;
         let device = DeviceBuilder::new()
             .with_uapi(server)
             .with_udp(Sockets::default())
@@ -239,7 +239,7 @@ async fn event_loop(
                 drop(tokio::spawn(serve_connection(stream, request_sender.clone())));
             }
             Some((text, answer)) = requests.recv() => {
-                let _ = answer.send(answered(&device, &client, &text).await);
+                let _ = answer.send(perform_request(&device, &client, &text).await);
             }
             _ = ticks.tick() => {
                 let now = clock::uptime();
@@ -314,7 +314,7 @@ async fn serve_connection(stream: UnixStream, request_sender: mpsc::Sender<UapiR
 }
 
 /// Performs a request, and returns the text of the answer.
-async fn answered(device: &Wireguard, client: &UapiClient, text: &str) -> Zeroizing<String> {
+async fn perform_request(device: &Wireguard, client: &UapiClient, text: &str) -> Zeroizing<String> {
     let code = match text.parse() {
         Ok(Request::Get(_)) => match client.send(Get::default()).await {
             Ok(response) => return Zeroizing::new(format!("{response}\n")),
@@ -357,6 +357,7 @@ async fn change(device: &Wireguard, set: Set) -> i32 {
                     continue;
                 }
 
+                // `None` keeps the preshared key, and `Some(None)` removes it.
                 let secret = peer.preshared_key.map(|secret| match secret {
                     SetUnset::Set(secret) => Some(secret.0),
                     SetUnset::Unset => None,
@@ -395,7 +396,7 @@ async fn change(device: &Wireguard, set: Set) -> i32 {
 
     match changed {
         Ok(Ok(())) => 0,
-        Ok(Err(error)) | Err(error) => number(&error),
+        Ok(Err(error)) | Err(error) => errno_of(&error),
     }
 }
 
@@ -408,14 +409,14 @@ async fn configure(device: &Wireguard, settings: &Settings) -> Result<(), Error>
             writing.set_private_key(key).await;
         })
         .await;
-    set.map_err(|error| match number(&error) {
+    set.map_err(|error| match errno_of(&error) {
         libc::EADDRINUSE => Error::PortTaken(settings.port),
         code => Error::refused("binding the UDP sockets", io::Error::from_raw_os_error(code)),
     })
 }
 
 /// The errno for an error of the library.
-fn number(error: &gotatun::device::Error) -> i32 {
+fn errno_of(error: &gotatun::device::Error) -> i32 {
     match error {
         gotatun::device::Error::IoError(cause) | gotatun::device::Error::Bind(cause, _) => {
             cause.raw_os_error().unwrap_or(libc::EIO)
@@ -425,7 +426,7 @@ fn number(error: &gotatun::device::Error) -> i32 {
 }
 
 /// The error for a TUN device that could not be opened.
-fn opened(name: &str, cause: io::Error) -> Error {
+fn tun_error(name: &str, cause: io::Error) -> Error {
     match cause.raw_os_error() {
         Some(libc::EBUSY) => Error::Foreign(name.to_owned(), "another process holds it".to_owned()),
         _ => Error::refused("opening a TUN device", cause),

@@ -69,7 +69,7 @@ impl<T: DeserializeOwned + Serialize> JsonFile<T> {
     }
 
     /// The path to which a damaged file is renamed.
-    fn copy(&self, paths: &Paths) -> PathBuf {
+    fn damaged_path(&self, paths: &Paths) -> PathBuf {
         self.path(paths).with_extension("damaged")
     }
 
@@ -100,7 +100,7 @@ impl<T: DeserializeOwned + Serialize> JsonFile<T> {
         match self.read(paths) {
             Err(error) if is_damage(&error) => {
                 let path = self.path(paths);
-                let copy = self.copy(paths);
+                let copy = self.damaged_path(paths);
                 fs::rename(&path, &copy)?;
                 warn!("unable to read {}: {}; it is {} now", path.display(), reason(&error), copy.display());
                 Ok(None)
@@ -189,10 +189,10 @@ mod tests {
             assert!(!before.text.contains("secret"), "{before}");
 
             FILE.write(&paths, &vec![2]).unwrap();
-            assert_eq!(fs::read(FILE.copy(&paths)).unwrap(), content);
+            assert_eq!(fs::read(FILE.damaged_path(&paths)).unwrap(), content);
             assert_eq!(FILE.finding(&paths).unwrap().key, before.key);
 
-            fs::remove_file(FILE.copy(&paths)).unwrap();
+            fs::remove_file(FILE.damaged_path(&paths)).unwrap();
             assert_eq!((FILE.intact(&paths), FILE.finding(&paths)), (Some(vec![2]), None));
         }
     }

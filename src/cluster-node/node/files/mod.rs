@@ -54,7 +54,8 @@ pub fn read_bytes(path: &Path) -> io::Result<Option<Zeroizing<Vec<u8>>>> {
 /// Reads a stream to its end. Fails with `FileTooLarge` at 1 MiB.
 pub fn read_limited(stream: impl Read) -> io::Result<Zeroizing<Vec<u8>>> {
     let mut bytes = Zeroizing::new(Vec::new());
-    if stream.take(MAX_FILE_BYTES).read_to_end(&mut bytes)? as u64 == MAX_FILE_BYTES {
+    let length = stream.take(MAX_FILE_BYTES).read_to_end(&mut bytes)?;
+    if length as u64 == MAX_FILE_BYTES {
         return Err(io::Error::new(ErrorKind::FileTooLarge, "the file is larger than 1 MiB"));
     }
     Ok(bytes)
@@ -78,7 +79,8 @@ fn open(path: &Path) -> io::Result<Option<File>> {
 pub fn read_shared(path: &Path) -> io::Result<Option<Vec<u8>>> {
     let Some(file) = open(path)? else { return Ok(None) };
     let mut bytes = Vec::new();
-    if file.take(MAX_SHARED_FILE_BYTES).read_to_end(&mut bytes)? as u64 == MAX_SHARED_FILE_BYTES {
+    let length = file.take(MAX_SHARED_FILE_BYTES).read_to_end(&mut bytes)?;
+    if length as u64 == MAX_SHARED_FILE_BYTES {
         return Err(io::Error::new(ErrorKind::FileTooLarge, "the file is larger than 16 MiB"));
     }
     Ok(Some(bytes))
@@ -347,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn files_are_written_whole_and_secret_ones_closed() {
+    fn files_are_written_atomically_and_secret_ones_with_mode_0600() {
         let scratch = tempfile::tempdir().unwrap();
         let path = scratch.path().join("inner/file.json");
         assert!(read(&path).unwrap().is_none());
@@ -381,7 +383,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_of_others_keeps_its_mode_and_is_changed_whole_or_in_place() {
+    fn a_shared_file_keeps_its_mode_and_is_replaced_by_rename_or_in_place() {
         let scratch = tempfile::tempdir().unwrap();
         let path = scratch.path().join("inner/file.json");
         create_parent(&path, Location::Run).unwrap();

@@ -48,8 +48,8 @@ impl FileWatch {
         let mut buffer = [0; 4096];
         // The events are not parsed: it is enough that one of the names occurs in their bytes.
         while let Ok(length @ 1..) = events.read(&mut buffer).await {
-            let events = buffer.get(..length).unwrap_or_default();
-            if self.names.iter().any(|name| events.windows(name.len()).any(|part| part == name)) {
+            let received = buffer.get(..length).unwrap_or_default();
+            if self.names.iter().any(|name| received.windows(name.len()).any(|part| part == name)) {
                 return;
             }
         }

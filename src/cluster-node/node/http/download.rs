@@ -83,7 +83,7 @@ pub(super) fn agent(paths: &Paths, is_https: bool, route: Route) -> base::Result
 
     // A damaged certificate file must not stop a download by http, which needs certificates only after a redirect to
     // https.
-    let roots = certificates(paths).or_else(|cause| if is_https { Err(cause) } else { Ok(Vec::new()) })?;
+    let roots = if is_https { certificates(paths)? } else { certificates(paths).unwrap_or_default() };
     let tls = TlsConfig::builder()
         .root_certs(RootCerts::new_with_certs(&roots))
         .unversioned_rustls_crypto_provider(Arc::new(provider))

@@ -97,14 +97,16 @@ impl Connector for Router {
         let addrs = ProxyResolver.resolve(&uri, details.config, details.timeout)?;
         let inner = connect_to_proxy(&ConnectionDetails { uri: &uri, addrs, ..for_proxy(details) })?;
 
+        // The host and the port, without `USER:PASSWORD@`.
         let host = details.uri.authority().and_then(|authority| authority.as_str().rsplit('@').next());
+        let host = host.unwrap_or_default();
         let path = details.uri.path_and_query().map_or("", |path| path.as_str());
-        let mut start =
-            format!(" http://{}/{} HTTP/1.1\r\n", host.unwrap_or_default(), path.strip_prefix('/').unwrap_or(path));
+        let path = path.strip_prefix('/').unwrap_or(path);
+        let mut after_method = format!(" http://{host}/{path} HTTP/1.1\r\n");
         if let Some(credentials) = proxy.credentials {
-            start.push_str(&format!("Proxy-Authorization: Basic {}\r\n", STANDARD.encode(credentials)));
+            after_method.push_str(&format!("Proxy-Authorization: Basic {}\r\n", STANDARD.encode(credentials)));
         }
-        Ok(Some(Box::new(Forwarded { inner, start: Some(start) })))
+        Ok(Some(Box::new(Forwarded { inner, after_method: Some(after_method) })))
     }
 }
 
@@ -146,7 +148,7 @@ impl Resolver for ProxyResolver {
 struct Forwarded {
     inner: Box<dyn Transport>,
     /// What follows the method in the request line: the whole URL (RFC 9112, section 3.2.2), and the proxy's password.
-    start: Option<String>,
+    after_method: Option<String>,
 }
 
 impl Debug for Forwarded {
@@ -161,13 +163,13 @@ impl Transport for Forwarded {
     }
 
     fn transmit_output(&mut self, amount: usize, timeout: NextTimeout) -> Result<(), Error> {
-        let Some(start) = self.start.take() else { return self.inner.transmit_output(amount, timeout) };
+        let Some(after_method) = self.after_method.take() else { return self.inner.transmit_output(amount, timeout) };
 
-        // Replaces the rest of the request line, after the method, by `start`.
+        // Replaces the rest of the request line, after the method, by `after_method`.
         let output = self.inner.buffers().output();
         let headers = output.iter().take(amount).skip_while(|byte| **byte != b'\n').skip(1);
         let method = output.iter().take(amount).copied().take_while(|byte| *byte != b' ');
-        let request: Vec<u8> = method.chain(start.bytes()).chain(headers.copied()).collect();
+        let request: Vec<u8> = method.chain(after_method.bytes()).chain(headers.copied()).collect();
 
         output.get_mut(..request.len()).ok_or(Error::BadUri(String::new()))?.copy_from_slice(&request);
         self.inner.transmit_output(request.len(), timeout)

@@ -80,7 +80,10 @@ impl Request {
             _ if self.route == Route::Peer => false,
             // In a rollout, a refused connection is final: the server has exited with its coordinator, and the next
             // coordinator uses another port.
-            Error::Io(error) => self.route != Route::Direct || error.kind() != io::ErrorKind::ConnectionRefused,
+            Error::Io(error) if self.route == Route::Direct && error.kind() == io::ErrorKind::ConnectionRefused => {
+                false
+            }
+            Error::Io(_) => true,
             Error::Timeout(timeout) => *timeout != Timeout::Global,
             Error::StatusCode(code) => matches!(code, 408 | 429 | 500 | 502..=504),
             error => matches!(error, Error::HostNotFound | Error::ConnectionFailed | Error::ConnectProxyFailed(_)),
@@ -119,7 +122,10 @@ impl Download {
     }
 
     fn read_body(&mut self, buffer: &mut [u8]) -> Result<usize, Error> {
-        self.repeated -= io::copy(&mut self.body.by_ref().take(self.repeated), &mut io::sink())?;
+        // Discards the bytes that the caller already has.
+        let discarded = io::copy(&mut self.body.by_ref().take(self.repeated), &mut io::sink())?;
+        self.repeated -= discarded;
+
         let count = self.body.read(buffer)?;
         let is_incomplete = self.repeated > 0 || self.total.is_some_and(|total| self.done < total);
         if count == 0 && is_incomplete {

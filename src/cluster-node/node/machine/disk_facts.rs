@@ -23,15 +23,15 @@ pub fn lost_identity(paths: &Paths) -> Option<String> {
 fn read(paths: &Paths) -> Option<DataPartition> {
     let in_memory = appliance_status::read(paths)?.in_memory;
     let path = |path: &str| paths.resolve(Path::new(path));
-    let text = |name: &str| fs::read_to_string(path(name)).unwrap_or_default();
+    let read_text = |name: &str| fs::read_to_string(path(name)).unwrap_or_default();
 
-    let mountinfo = text("/proc/self/mountinfo");
+    let mountinfo = read_text("/proc/self/mountinfo");
     let mut data = mounts::lines(&mountinfo).filter(|line| line.point == "/var" && line.fstype() == Some("ext4"));
     let device = data.find_map(|line| line.source()?.strip_prefix("/dev/"));
-    let errors = device.and_then(|name| text(&format!("/sys/fs/ext4/{name}/errors_count")).trim().parse().ok());
+    let errors = device.and_then(|name| read_text(&format!("/sys/fs/ext4/{name}/errors_count")).trim().parse().ok());
 
     // Finds the partition below the device. A machine that makes backups mounts a device-mapper device, which stays
-    // when its disk is gone. The name is then empty.
+    // when its disk is gone. The partition's name is then empty.
     let partition = device.map(|name| match files::entries(path(&format!("/sys/class/block/{name}/slaves"))).next() {
         Some(below) => below.file_name().to_string_lossy().into_owned(),
         None if name.starts_with("dm-") => String::new(),
@@ -41,7 +41,7 @@ fn read(paths: &Paths) -> Option<DataPartition> {
     let stats = statvfs(&path("/var")).ok();
     Some(DataPartition {
         in_memory,
-        is_device_gone: partition.is_some_and(|name| text(&format!("/sys/class/block/{name}/size")).is_empty()),
+        is_device_gone: partition.is_some_and(|name| read_text(&format!("/sys/class/block/{name}/size")).is_empty()),
         errors: errors.unwrap_or(0),
         free_bytes: stats.map(|stats| stats.blocks_available().saturating_mul(stats.fragment_size())),
         has_lost_files: fs::read_dir(path("/var/lost+found")).is_ok_and(|mut files| files.next().is_some()),
@@ -72,6 +72,7 @@ mod tests {
             "2 1 8:17 / /var/more rw - ext4 /dev/sdb1 rw\n3 1 8:3 / /var rw - ext4 /dev/sda3 rw\n",
         );
         write("sys/fs/ext4/sda3/errors_count", "0\n");
+        // The partition has no size in sysfs yet, so it counts as gone.
         assert!(fails());
         write("sys/class/block/sda3/size", "4096\n");
         assert!(!fails());

@@ -38,10 +38,11 @@ pub fn present(paths: &Paths) -> OwnUnits {
     let image = tables(&state.join(IMAGE_UNITS));
 
     let mut files = tables(&paths.resolve(Path::new(TABLE)));
-    // A file that is also on the partition `config` is the owner's, even if the image has the same one.
     files.retain(|name, content| {
         let is_of_image = name == TRIAL_FILE || image.get(name) == Some(content);
-        !is_of_image || state.join(COPIED).join(name).exists()
+        // A file that is also on the partition `config` is the owner's, even if the image has the same one.
+        let is_on_partition = || state.join(COPIED).join(name).exists();
+        !is_of_image || is_on_partition()
     });
     OwnUnits::parse(files.into_values())
 }

@@ -33,10 +33,10 @@ pub fn empty(paths: &Paths) {
 /// The log of the last crash. A host that does not run our image keeps old records, so the records in [`MOUNT_POINT`]
 /// and [`ARCHIVE`] are used only if they are newer than `since`.
 pub(crate) fn kernel_log(paths: &Paths, since: Option<SystemTime>) -> String {
-    let below = |directory: &str| records(&paths.resolve(Path::new(directory)), 2);
+    let records_in = |directory: &str| records(&paths.resolve(Path::new(directory)), 2);
     // Without `since`, every record with a readable mtime is recent: `Some` is greater than `None`.
     let is_recent = |record: &DirEntry| record.metadata().and_then(|file| file.modified()).ok() > since;
-    let all = [MOUNT_POINT, ARCHIVE].into_iter().flat_map(below).filter(is_recent).chain(below(MOVED));
+    let all = [MOUNT_POINT, ARCHIVE].into_iter().flat_map(records_in).filter(is_recent).chain(records_in(MOVED));
 
     let contents = all.filter_map(|record| files::read_bytes(&record.path()).ok()?);
     let mut parts: Vec<String> = contents.map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).collect();
@@ -83,6 +83,7 @@ mod tests {
         ] {
             files::replace(&paths.resolve(Path::new(directory)).join(name), text, false, Location::Run).unwrap();
         }
+        // Each record has a header and one line. This joins those lines, without the headers.
         let lines = |since| kernel_log(&paths, Some(since)).lines().skip(1).step_by(2).collect::<String>();
         let later = SystemTime::now() + Duration::from_secs(60);
         assert_eq!([lines(SystemTime::UNIX_EPOCH), lines(later)], ["abc", ""]);

@@ -42,7 +42,10 @@ impl Record {
     pub fn store(&self, paths: &Paths) -> bool {
         let path = FILE.path(paths);
         let written = FILE.write(paths, self);
-        written.inspect_err(|error| warn!("unable to write {}: {error}; check the disk", path.display())).is_ok()
+        if let Err(error) = &written {
+            warn!("unable to write {}: {error}; check the disk", path.display());
+        }
+        written.is_ok()
     }
 }
 

@@ -87,8 +87,12 @@ pub fn record_rollback(paths: &Paths, version: &Version) {
     let trial = trial_file.map(|file| file.mtime().unsigned_abs());
 
     let recorded = update_ledger(paths, |own| {
-        own.failed_trial = trial.unwrap_or(own.failed_trial);
-        own.has_news |= !own.ledger.bars(version);
+        if let Some(trial) = trial {
+            own.failed_trial = trial;
+        }
+        if !own.ledger.bars(version) {
+            own.has_news = true;
+        }
         own.ledger.bar(version.clone());
     });
     if let Err(error) = recorded {
