@@ -103,7 +103,7 @@ impl EventLoop {
 
     /// Logs the results of finished scripts, and sends their output as responses to queries.
     fn report_script_results(&mut self) {
-        for outcome in self.resources.scripts.outcomes() {
+        for outcome in self.resources.scripts.take_outcomes() {
             let output = String::from_utf8_lossy(&outcome.output).trim_end().to_owned();
             if let Some(failure) = &outcome.failure {
                 self.log(Level::Err, &format!("agent: Error invoking script '{}': {failure}", outcome.command));
@@ -118,9 +118,9 @@ impl EventLoop {
             }
         }
 
-        match self.resources.scripts.dropped() {
-            0 => {}
-            count => self.log(Level::Warn, &format!("agent: {count} scripts were not run: too many wait")),
+        let count = self.resources.scripts.take_dropped();
+        if count > 0 {
+            self.log(Level::Warn, &format!("agent: {count} scripts were not run: too many wait"));
         }
     }
 
@@ -138,8 +138,8 @@ impl EventLoop {
             Signal::Counters => self.print_counters(),
             Signal::Interrupt | Signal::Terminate => {
                 let LeaveOn { interrupt, terminate } = self.resources.leaves;
-                let leaves = if signal == Signal::Interrupt { interrupt } else { terminate };
-                let name = if signal == Signal::Interrupt { "interrupt" } else { "terminated" };
+                let (name, leaves) =
+                    if signal == Signal::Interrupt { ("interrupt", interrupt) } else { ("terminated", terminate) };
                 self.log(Level::Info, &format!("agent: Caught signal: {name}"));
                 if leaves && self.grace.is_none() {
                     self.grace = Some(now() + GRACEFUL_LEAVE_TIMEOUT);

@@ -60,19 +60,19 @@ pub fn advertised(bind: SocketAddr, advertise: Option<SocketAddr>) -> Option<Soc
         return Some(bind);
     }
 
-    let found = default_source(bind.is_ipv6()).or_else(|| first(bind.is_ipv6()))?;
-    Some(SocketAddr::new(private(found).unwrap_or(found), port))
+    let found = default_source(bind.is_ipv6()).or_else(|| first_usable(bind.is_ipv6()))?;
+    Some(SocketAddr::new(private_alternative(found).unwrap_or(found), port))
 }
 
-/// If `public` is a public IPv4 address, returns a private address of this host, on the same interface if possible.
+/// If `address` is a public IPv4 address, returns a private address of this host, on the same interface if possible.
 /// Unlike Serf, this excludes tunnels and the networks of containers and virtual machines, since other hosts cannot
 /// reach this one there.
-fn private(public: IpAddr) -> Option<IpAddr> {
-    if !public.is_ipv4() || is_private(&public) {
+fn private_alternative(address: IpAddr) -> Option<IpAddr> {
+    if !address.is_ipv4() || is_private(&address) {
         return None;
     }
 
-    let interface = addresses().into_iter().find(|(_, ip)| *ip == public).map(|(interface, _)| interface);
+    let interface = addresses().into_iter().find(|(_, ip)| *ip == address).map(|(interface, _)| interface);
     let all: Vec<_> = getifaddrs()
         .into_iter()
         .flatten()
@@ -106,12 +106,12 @@ fn is_bridge_or_vxlan(interface: &str) -> bool {
 fn default_source(v6: bool) -> Option<IpAddr> {
     let destinations: [IpAddr; 2] =
         [Ipv4Addr::new(203, 0, 113, 1).into(), Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1).into()];
-    destinations.into_iter().take(if v6 { 2 } else { 1 }).find_map(|to| source(SocketAddr::new(to, DEFAULT_PORT)))
+    destinations.into_iter().filter(|to| v6 || to.is_ipv4()).find_map(|to| source(SocketAddr::new(to, DEFAULT_PORT)))
 }
 
 /// The first usable address of an interface other than the loopback, preferring a stable one. IPv6 counts only with
 /// `v6`.
-fn first(v6: bool) -> Option<IpAddr> {
+fn first_usable(v6: bool) -> Option<IpAddr> {
     let usable = |ip: &IpAddr| (v6 || ip.is_ipv4()) && !ip.is_loopback() && !is_link_local(ip);
     let transient = transient();
     addresses().into_iter().map(|(_, ip)| ip).filter(usable).min_by_key(|ip| transient.contains(ip))
@@ -151,8 +151,8 @@ pub fn networks(socket: &UdpSocket) -> Vec<Network> {
 
 /// The network of one address of an interface. `None` if the interface has no broadcast (IPv4) or multicast (IPv6).
 fn network(interface: &InterfaceAddress, v6: bool) -> Option<Network> {
-    let single = InterfaceFlags::IFF_LOOPBACK | InterfaceFlags::IFF_POINTOPOINT;
-    if !interface.flags.contains(InterfaceFlags::IFF_UP) || interface.flags.intersects(single) {
+    let without_lan = InterfaceFlags::IFF_LOOPBACK | InterfaceFlags::IFF_POINTOPOINT;
+    if !interface.flags.contains(InterfaceFlags::IFF_UP) || interface.flags.intersects(without_lan) {
         return None;
     }
 

@@ -116,7 +116,7 @@ impl Scripts {
     }
 
     /// Number of scripts since the last call that were not run because too many were queued.
-    pub fn dropped(&mut self) -> u64 {
+    pub fn take_dropped(&mut self) -> u64 {
         std::mem::take(&mut self.dropped)
     }
 
@@ -168,7 +168,7 @@ impl Scripts {
     }
 
     /// The results since the last call.
-    pub fn outcomes(&mut self) -> Vec<Outcome> {
+    pub fn take_outcomes(&mut self) -> Vec<Outcome> {
         std::mem::take(&mut self.outcomes)
     }
 }
@@ -238,8 +238,7 @@ fn environment(own: &LocalNode, event: &Event) -> Vec<(String, OsString)> {
     let mut all =
         vec![("SERF_SELF_NAME".to_owned(), variable(&own.name)), ("SERF_SELF_ROLE".to_owned(), variable(&role))];
     for (tag, value) in &own.tags {
-        let fits = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
-        let upper = |byte: &u8| if fits(*byte) { char::from(byte.to_ascii_uppercase()) } else { '_' };
+        let upper = |byte: &u8| if byte.is_ascii_alphanumeric() { char::from(byte.to_ascii_uppercase()) } else { '_' };
         let tag: String = tag.bytes().iter().map(upper).collect();
         all.push((format!("SERF_TAG_{tag}"), variable(value)));
     }
@@ -269,7 +268,7 @@ fn variable(name: &Name) -> OsString {
 /// Builds the input of a script: a line for each member, or the payload of the event.
 fn input(event: &Event) -> Vec<u8> {
     match event {
-        Event::Members { members, .. } => members.iter().flat_map(member).collect(),
+        Event::Members { members, .. } => members.iter().flat_map(member_line).collect(),
         Event::User { payload, .. } | Event::Query { payload, .. } => {
             let mut bytes = payload.clone();
             if !bytes.is_empty() && bytes.last() != Some(&b'\n') {
@@ -281,7 +280,7 @@ fn input(event: &Event) -> Vec<u8> {
 }
 
 /// Formats a member for the input of a script: name, address, role and tags, separated by tabs.
-fn member(member: &Member) -> Vec<u8> {
+fn member_line(member: &Member) -> Vec<u8> {
     let clean = |bytes: &[u8]| String::from_utf8_lossy(bytes).replace('\t', "\\t").replace('\n', "\\n").into_bytes();
     let tags = member.tags();
     let role = tags.get(&Name::from("role")).cloned().unwrap_or_default();
@@ -320,9 +319,9 @@ mod tests {
             assert!(std::time::Instant::now() < end);
             std::thread::yield_now();
             scripts.advance(&own());
-            outcomes.extend(scripts.outcomes());
+            outcomes.extend(scripts.take_outcomes());
         }
-        outcomes.extend(scripts.outcomes());
+        outcomes.extend(scripts.take_outcomes());
         outcomes
     }
 

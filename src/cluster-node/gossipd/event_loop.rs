@@ -313,15 +313,14 @@ impl EventLoop {
         }
 
         for (conn_id, index) in &watched.connections {
-            match self.wait.found(*index) {
-                (false, false) => {}
-                found => {
-                    self.handle_connection(*conn_id, found);
-                    // poll reports a broken connection even without `POLLIN`, so the loop would spin.
-                    if self.wait.broken(*index) && !self.resources.node.wants_input(*conn_id) {
-                        self.disconnect(*conn_id, None);
-                    }
-                }
+            if !is_ready(&self.wait, *index) {
+                continue;
+            }
+            let readiness = self.wait.found(*index);
+            self.handle_connection(*conn_id, readiness);
+            // poll reports a broken connection even without `POLLIN`, so the loop would spin.
+            if self.wait.broken(*index) && !self.resources.node.wants_input(*conn_id) {
+                self.disconnect(*conn_id, None);
             }
         }
 

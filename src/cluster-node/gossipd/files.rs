@@ -103,10 +103,10 @@ impl Snapshot {
         let mut snapshot = Snapshot { path: path.to_owned(), file: None };
         let file = snapshot.file()?;
         // A crash may have truncated the last line. It is removed, since it could be read as a wrong address or clock.
-        let whole = text.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1);
-        if whole < text.len() {
-            text.truncate(whole);
-            file.set_len(whole as u64)?;
+        let complete_length = text.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1);
+        if complete_length < text.len() {
+            text.truncate(complete_length);
+            file.set_len(complete_length as u64)?;
         }
         Ok((snapshot, text))
     }

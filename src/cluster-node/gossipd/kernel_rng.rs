@@ -62,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_of_the_memory_gives_other_nonces() {
+    fn a_copy_of_the_generator_does_not_repeat_nonces() {
         let mut original = KernelRng::new();
         original.next();
         let mut copy = KernelRng { ..original };

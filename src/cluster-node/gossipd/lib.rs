@@ -127,7 +127,7 @@ fn start(settings: Settings, arguments: Vec<OsString>) -> Result<EventLoop, Fail
 
     let mut clients = Vec::new();
     if !settings.rpc_addr.is_empty() {
-        let address = address("-rpc-addr", &settings.rpc_addr, 7373)?;
+        let address = option_address("-rpc-addr", &settings.rpc_addr, 7373)?;
         clients.push(RpcListener::tcp(address).map_err(|error| unable(&format!("{address} for the RPC"), &error))?);
     }
     if let Some(path) = &settings.rpc_socket {
@@ -170,9 +170,9 @@ fn start(settings: Settings, arguments: Vec<OsString>) -> Result<EventLoop, Fail
     }
 
     let own = LocalNode { name: Name::from(name.as_str()), tags };
-    let setup = setup(&settings, &own, bound.port(), advertised, keyring, &scripts);
+    let config = node_config(&settings, &own, bound.port(), advertised, keyring, &scripts);
     let mut rng = KernelRng::new();
-    let mut node = Node::new(setup, past, event_loop::now(), &mut rng)
+    let mut node = Node::new(config, past, event_loop::now(), &mut rng)
         .map_err(|refusal| config_error(format!("unable to start: {refusal}")))?;
     let resolver = Resolver::new().map_err(|error| system_error(format!("unable to start: {}", reason(&error))))?;
 
@@ -216,7 +216,7 @@ fn leaves(settings: &Settings) -> LeaveOn {
 }
 
 /// Parses the address in an option, or looks up its host.
-fn address(flag: &str, text: &str, port: u16) -> Result<SocketAddr, Failure> {
+fn option_address(flag: &str, text: &str, port: u16) -> Result<SocketAddr, Failure> {
     address::find(text, port).map_err(|unknown| match unknown {
         LookupError::Form => config_error(format!("{flag}: {text} is not an address")),
         LookupError::Host(cause) => system_error(format!("{flag}: unable to look up {text}: {cause}")),
@@ -225,7 +225,7 @@ fn address(flag: &str, text: &str, port: u16) -> Result<SocketAddr, Failure> {
 
 /// The address to bind, and the configured address to advertise.
 fn addresses(settings: &Settings) -> Result<(SocketAddr, Option<SocketAddr>), Failure> {
-    let mut bind = address("-bind", &settings.bind, address::DEFAULT_PORT)?;
+    let mut bind = option_address("-bind", &settings.bind, address::DEFAULT_PORT)?;
     if let Some(interface) = &settings.interface {
         let all = address::of_interface(interface);
         let first = *all
@@ -238,8 +238,11 @@ fn addresses(settings: &Settings) -> Result<(SocketAddr, Option<SocketAddr>), Fa
             return Err(config_error(text));
         }
     }
-    let advertise =
-        settings.advertise.as_ref().map(|text| address("-advertise", text, address::DEFAULT_PORT)).transpose()?;
+    let advertise = settings
+        .advertise
+        .as_ref()
+        .map(|text| option_address("-advertise", text, address::DEFAULT_PORT))
+        .transpose()?;
     Ok((bind, advertise))
 }
 
@@ -276,16 +279,13 @@ fn keyring(settings: &Settings) -> base::Result<Option<Keyring>> {
         None => vec![Zeroizing::new(settings.encrypt.to_string())],
     };
 
-    let mut ring: Option<Keyring> = None;
-    for text in &texts {
-        let key = Key::from_base64(text).context("Invalid encryption key")?;
-        match &mut ring {
-            None => ring = Some(Keyring::new(key).map_err(base::Error::new)?),
-            Some(ring) => drop(ring.install(key).map_err(base::Error::new)?),
-        }
+    let (primary, others) = texts.split_first().ok_or("Keyring file contains no keys")?;
+    let decode = |text: &str| Key::from_base64(text).context("Invalid encryption key");
+    let mut ring = Keyring::new(decode(primary.as_str())?).map_err(base::Error::new)?;
+    for text in others {
+        ring.install(decode(text.as_str())?).map_err(base::Error::new)?;
     }
-
-    ring.map(Some).ok_or_else(|| "Keyring file contains no keys".into())
+    Ok(Some(ring))
 }
 
 /// Reads this node's tags from the settings or the tags file.
@@ -310,7 +310,7 @@ fn scripts(settings: &Settings) -> base::Result<Vec<Script>> {
 }
 
 /// Builds the configuration of the node.
-fn setup(
+fn node_config(
     settings: &Settings,
     own: &LocalNode,
     port: u16,

@@ -27,22 +27,22 @@ const EXIT_CODES: [(u8, &str); 5] = [
 ];
 
 /// Splits the help of a setting into the form of its value and its description.
-fn parts(key: &Setting) -> (&'static str, &'static str) {
-    match key.help.split_once("  ") {
-        Some(parts) if key.kind != ValueKind::Switch => parts,
-        _ => ("", key.help),
+fn parts(setting: &Setting) -> (&'static str, &'static str) {
+    match setting.help.split_once("  ") {
+        Some(parts) if setting.kind != ValueKind::Switch => parts,
+        _ => ("", setting.help),
     }
 }
 
 /// An option with the form of its value.
-fn flag(key: &Setting) -> String {
-    let (value, _) = parts(key);
-    if value.is_empty() { format!("-{}", key.flag) } else { format!("-{}={value}", key.flag) }
+fn flag(setting: &Setting) -> String {
+    let (value, _) = parts(setting);
+    if value.is_empty() { format!("-{}", setting.flag) } else { format!("-{}={value}", setting.flag) }
 }
 
 /// The options that have an effect.
 fn flags() -> impl Iterator<Item = &'static Setting> {
-    SETTINGS.iter().filter(|key| key.has_effect && !key.flag.is_empty())
+    SETTINGS.iter().filter(|setting| setting.has_effect && !setting.flag.is_empty())
 }
 
 /// The text of `-help`.
@@ -53,8 +53,8 @@ pub fn help() -> String {
     for (flag, what) in EXTRA_OPTIONS {
         text += &help_row(flag, what);
     }
-    for key in flags() {
-        text += &help_row(&flag(key), parts(key).1);
+    for setting in flags() {
+        text += &help_row(&flag(setting), parts(setting).1);
     }
     text += &help_row("-man", "print the man page, with the keys of files");
     text += &help_row("-version", "print the version");
@@ -95,8 +95,8 @@ pub fn page() -> String {
 
     roff.heading("OPTIONS");
     EXTRA_OPTIONS.iter().for_each(|(flag, what)| roff.tagged(flag, what));
-    for key in flags() {
-        roff.tagged(&flag(key), &description_with_key(key));
+    for setting in flags() {
+        roff.tagged(&flag(setting), &description_with_key(setting));
     }
     roff.tagged("-man, -version, -help", "Print this page, the version, or the options, and end.");
 
@@ -107,22 +107,22 @@ pub fn page() -> String {
          object. The command line overrides the files, but adds to their lists. An unknown key is an error. These keys \
          have no option:",
     );
-    for key in SETTINGS.iter().filter(|key| key.has_effect && key.flag.is_empty()) {
-        let (value, what) = parts(key);
-        roff.tagged(format!("{} {value}", key.key).trim_end(), what);
+    for setting in SETTINGS.iter().filter(|setting| setting.has_effect && setting.flag.is_empty()) {
+        let (value, what) = parts(setting);
+        roff.tagged(format!("{} {value}", setting.key).trim_end(), what);
     }
 
     roff.heading("SETTINGS WITHOUT EFFECT");
     roff.paragraph("These settings of Serf are accepted, and cause a warning in the log:");
-    for key in SETTINGS.iter().filter(|key| !key.has_effect) {
+    for setting in SETTINGS.iter().filter(|setting| !setting.has_effect) {
         let mut names = Vec::new();
-        if !key.flag.is_empty() {
-            names.push(format!("-{}", key.flag));
+        if !setting.flag.is_empty() {
+            names.push(format!("-{}", setting.flag));
         }
-        if !key.key.is_empty() {
-            names.push(key.key.to_owned());
+        if !setting.key.is_empty() {
+            names.push(setting.key.to_owned());
         }
-        roff.tagged(&names.join(", "), parts(key).1);
+        roff.tagged(&names.join(", "), parts(setting).1);
     }
 
     roff.heading("SIGNALS");
@@ -152,9 +152,13 @@ pub fn page() -> String {
 }
 
 /// The description of a setting, with its key if that differs from the option.
-fn description_with_key(key: &Setting) -> String {
-    let (_, what) = parts(key);
-    if key.key.is_empty() || key.key == key.flag { what.to_owned() } else { format!("{what} (`{}`)", key.key) }
+fn description_with_key(setting: &Setting) -> String {
+    let (_, what) = parts(setting);
+    if setting.key.is_empty() || setting.key == setting.flag {
+        what.to_owned()
+    } else {
+        format!("{what} (`{}`)", setting.key)
+    }
 }
 
 #[cfg(test)]
@@ -174,9 +178,9 @@ mod tests {
     fn the_page_has_every_flag_and_key() {
         let page = page();
         assert_golden("man/gossipd.roff", &page);
-        for key in SETTINGS {
-            assert!(!key.help.is_empty(), "{}{}", key.flag, key.key);
-            for name in [key.flag, key.key] {
+        for setting in SETTINGS {
+            assert!(!setting.help.is_empty(), "{}{}", setting.flag, setting.key);
+            for name in [setting.flag, setting.key] {
                 assert!(page.contains(&name.replace('-', "\\-")), "{name}");
             }
         }

@@ -42,7 +42,7 @@ pub enum OptionsError {
 
 /// An option with its value.
 struct Given {
-    key: &'static Setting,
+    setting: &'static Setting,
     text: Zeroizing<String>,
 }
 
@@ -71,9 +71,9 @@ pub fn parse(arguments: impl Iterator<Item = OsString>) -> Result<Invocation, Op
             _ => {}
         }
 
-        let key = SETTINGS.iter().find(|key| !key.flag.is_empty() && key.flag == name);
-        let takes_next = key.is_none_or(|key| key.kind != ValueKind::Switch);
-        let known = key.is_some() || matches!(name, "config-file" | "config-dir");
+        let setting = SETTINGS.iter().find(|setting| !setting.flag.is_empty() && setting.flag == name);
+        let takes_next = setting.is_none_or(|setting| setting.kind != ValueKind::Switch);
+        let known = setting.is_some() || matches!(name, "config-file" | "config-dir");
         if !known {
             return Err(OptionsError::Usage(format!("there is no option -{name}")));
         }
@@ -86,8 +86,8 @@ pub fn parse(arguments: impl Iterator<Item = OsString>) -> Result<Invocation, Op
             None => "true".to_owned(),
         };
 
-        match key {
-            Some(key) => given.push(Given { key, text: Zeroizing::new(value) }),
+        match setting {
+            Some(setting) => given.push(Given { setting, text: Zeroizing::new(value) }),
             // As in Serf, both options take a file or a directory.
             None if fs::metadata(&value).is_ok_and(|found| found.is_dir()) => {
                 config_files.extend(config_directory(Path::new(&value), &mut unread)?);
@@ -98,12 +98,13 @@ pub fn parse(arguments: impl Iterator<Item = OsString>) -> Result<Invocation, Op
 
     let mut settings = Settings { warnings: unread, ..Settings::default() };
     for path in &config_files {
-        file(path, &mut settings)?;
+        apply_file(path, &mut settings)?;
     }
 
     // The values of a list are added to those from the files, as in Serf.
-    for Given { key, text } in given.iter().filter(|given| is_set(given.key, &given.text)) {
-        (key.set)(&mut settings, text).map_err(|cause| OptionsError::Usage(format!("-{}: {cause}", key.flag)))?;
+    for Given { setting, text } in given.iter().filter(|given| is_set(given.setting, &given.text)) {
+        (setting.set)(&mut settings, text)
+            .map_err(|cause| OptionsError::Usage(format!("-{}: {cause}", setting.flag)))?;
     }
     Ok(Invocation::Run(Box::new(settings)))
 }
@@ -128,7 +129,7 @@ fn config_directory(path: &Path, unread: &mut Vec<String>) -> Result<Vec<PathBuf
 }
 
 /// Applies a configuration file.
-fn file(path: &Path, settings: &mut Settings) -> Result<(), OptionsError> {
+fn apply_file(path: &Path, settings: &mut Settings) -> Result<(), OptionsError> {
     let unable = |cause: &str| OptionsError::Config(format!("unable to read {}: {cause}", path.display()));
     let length = fs::metadata(path).map_err(|error| unable(&reason(&error)))?.len();
     if length > MAX_CONFIG_BYTES {
@@ -136,19 +137,19 @@ fn file(path: &Path, settings: &mut Settings) -> Result<(), OptionsError> {
     }
     let bytes = Zeroizing::new(fs::read(path).map_err(|error| unable(&reason(&error)))?);
     let value: Value = files::json(&bytes).map_err(|cause| unable(&cause.to_string()))?;
-    keys(&value, settings).map_err(|cause| OptionsError::Config(format!("{}: {cause}", path.display())))
+    apply_keys(&value, settings).map_err(|cause| OptionsError::Config(format!("{}: {cause}", path.display())))
 }
 
 /// Applies the keys of a configuration file.
-fn keys(value: &Value, settings: &mut Settings) -> base::Result<()> {
+fn apply_keys(value: &Value, settings: &mut Settings) -> base::Result<()> {
     let Value::Object(pairs) = value else { return Err("it is not a JSON object".into()) };
     for (name, value) in pairs {
         // Go ignores the case of keys.
-        let key = SETTINGS.iter().find(|key| !key.key.is_empty() && key.key.eq_ignore_ascii_case(name));
-        let key = key.ok_or_else(|| format!("there is no key {name}"))?;
-        let texts = texts(value, key.kind).ok_or_else(|| format!("{name}: it has the wrong type"))?;
-        for text in texts.iter().filter(|text| is_set(key, text)) {
-            (key.set)(settings, text).context(name)?;
+        let setting = SETTINGS.iter().find(|setting| !setting.key.is_empty() && setting.key.eq_ignore_ascii_case(name));
+        let setting = setting.ok_or_else(|| format!("there is no key {name}"))?;
+        let texts = texts(value, setting.kind).ok_or_else(|| format!("{name}: it has the wrong type"))?;
+        for text in texts.iter().filter(|text| is_set(setting, text)) {
+            (setting.set)(settings, text).context(name)?;
         }
     }
     Ok(())
@@ -156,8 +157,8 @@ fn keys(value: &Value, settings: &mut Settings) -> base::Result<()> {
 
 /// Whether a setting is given. As in Serf, an empty text stands for the default, except for the address of the RPC:
 /// there it turns the RPC off.
-fn is_set(key: &Setting, text: &str) -> bool {
-    !text.is_empty() || key.kind != ValueKind::Text || key.key == "rpc_addr"
+fn is_set(setting: &Setting, text: &str) -> bool {
+    !text.is_empty() || setting.kind != ValueKind::Text || setting.key == "rpc_addr"
 }
 
 /// Converts a JSON value to the values of the matching option.
@@ -207,7 +208,7 @@ pub fn print(text: &str) {
 mod tests {
     use std::ffi::OsString;
 
-    use super::{Invocation, OptionsError, keys, parse};
+    use super::{Invocation, OptionsError, apply_keys, parse};
     use crate::settings::Settings;
     use gossip::rpc::Level;
     use gossip::swim;
@@ -254,7 +255,7 @@ mod tests {
             "tags": { "v": "1" }, "profile": "lan", "log_level": "info", "leave_on_terminate": true, "protocol": 5 }"#;
 
         let mut settings = Settings::default();
-        keys(&serde_json::from_str(text).unwrap(), &mut settings).unwrap();
+        apply_keys(&serde_json::from_str(text).unwrap(), &mut settings).unwrap();
 
         assert_eq!((settings.node.as_str(), settings.retry_join.len()), ("node2", 1));
         assert_eq!(settings.tags.get("v").map(String::as_str), Some("1"));
@@ -267,7 +268,7 @@ mod tests {
             (r#"{"bind": true}"#, "bind: it has the wrong type"),
             ("[]", "it is not a JSON object"),
         ] {
-            assert_eq!(keys(&serde_json::from_str(text).unwrap(), &mut settings), Err(cause.into()));
+            assert_eq!(apply_keys(&serde_json::from_str(text).unwrap(), &mut settings), Err(cause.into()));
         }
     }
 
@@ -285,7 +286,7 @@ mod tests {
 
         let mut settings = Settings::default();
         let text = r#"{"statsd_addr": "10.0.0.1:8125", "statsite_addr": "10.0.0.1:8125", "enable_syslog": false}"#;
-        keys(&serde_json::from_str(text).unwrap(), &mut settings).unwrap();
+        apply_keys(&serde_json::from_str(text).unwrap(), &mut settings).unwrap();
         assert_eq!(settings.warnings, ["unable to send metrics: gossipd has none; 'serf info' shows its counters"]);
     }
 }

@@ -120,7 +120,7 @@ mod tests {
     use super::Resolver;
 
     #[test]
-    fn an_address_needs_no_thread_and_a_name_comes_back() {
+    fn an_address_is_answered_at_once_and_a_name_is_looked_up() {
         let mut resolver = Resolver::new().unwrap();
         assert_eq!(resolver.resolve(1, "10.0.0.1", 7).unwrap().1.unwrap()[0].to_string(), "10.0.0.1:7");
 

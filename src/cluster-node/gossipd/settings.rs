@@ -158,7 +158,7 @@ pub const SETTINGS: &[Setting] = &[
     key("keyring-file", "keyring_file", ValueKind::Text, "FILE  keep the encryption keys in this file", |to, text| put(&mut to.keyring_file, Some(text.into()))),
     key("join", "start_join", ValueKind::Many, "HOST[:PORT]  join HOST's cluster, or else exit; may be repeated", |to, text| push(&mut to.join, text)),
     key("retry-join", "retry_join", ValueKind::Many, "HOST[:PORT]  join HOST's cluster, with retries; may be repeated", |to, text| push(&mut to.retry_join, text)),
-    key("retry-interval", "retry_interval", ValueKind::Text, "TIME  the pause between attempts to join; default: 30s", |to, text| time(&mut to.retry_interval, text)),
+    key("retry-interval", "retry_interval", ValueKind::Text, "TIME  the pause between attempts to join; default: 30s", |to, text| set_duration(&mut to.retry_interval, text)),
     key("retry-max", "retry_max_attempts", ValueKind::Text, "COUNT  limit the attempts to join; default: 0, no limit", |to, text| number(text).map(|number| to.retry_max = number)),
     key("keep-joining", "keep_joining", ValueKind::Switch, "continue with -retry-join after it has succeeded", |to, text| switch(text).map(|on| to.keep_joining = on)),
     key("replay", "replay_on_join", ValueKind::Switch, "deliver events from before a join", |to, text| switch(text).map(|on| to.replay = on)),
@@ -174,7 +174,7 @@ pub const SETTINGS: &[Setting] = &[
     key("snapshot", "snapshot_path", ValueKind::Text, "FILE  keep the members and logical clocks in this file", |to, text| put(&mut to.snapshot, Some(text.into()))),
     key("event-handler", "event_handlers", ValueKind::Many, "[TYPE[:NAME]=]COMMAND  run COMMAND at each event of TYPE; may be repeated", |to, text| push(&mut to.event_handlers, text)),
     key("log-level", "log_level", ValueKind::Text, "trace|debug|info|warn|err  log messages of this level and above", |to, text| Level::parse(text).map(|level| to.log_level = level).ok_or_else(|| "it is none of trace, debug, info, warn, err".into())),
-    key("broadcast-timeout", "broadcast_timeout", ValueKind::Text, "TIME  the time limit for a broadcast; default: 5s", |to, text| pause(&mut to.serf.broadcast_timeout, text)),
+    key("broadcast-timeout", "broadcast_timeout", ValueKind::Text, "TIME  the time limit for a broadcast; default: 5s", |to, text| set_interval(&mut to.serf.broadcast_timeout, text)),
     key("disable-compression", "disable_compression", ValueKind::Switch, "do not compress messages", |to, text| switch(text).map(|on| to.compression = !on)),
     key("", "enable_compression", ValueKind::Switch, "the opposite of `disable_compression`", |to, text| switch(text).map(|on| to.compression = on)),
     key("", "disable_coordinates", ValueKind::Switch, "use no network coordinates", |to, text| switch(text).map(|on| to.serf.coordinates = !on)),
@@ -182,12 +182,12 @@ pub const SETTINGS: &[Setting] = &[
     key("", "validate_node_names", ValueKind::Switch, "accept only names of up to 128 letters, digits, hyphens and dots", |to, text| switch(text).map(|on| to.name_validation = on)),
     key("", "leave_on_terminate", ValueKind::Switch, "leave the cluster at SIGTERM", |to, text| switch(text).map(|on| to.leave_on_terminate = on)),
     key("", "skip_leave_on_interrupt", ValueKind::Switch, "do not leave the cluster at SIGINT", |to, text| switch(text).map(|on| to.skip_leave_on_interrupt = on)),
-    key("", "reconnect_interval", ValueKind::Text, "TIME  the pause between two tries to reach failed members; default: 30s", |to, text| pause(&mut to.serf.reconnect_interval, text)),
-    key("", "reconnect_timeout", ValueKind::Text, "TIME  the time after which a failed member is forgotten; default: 24h", |to, text| time(&mut to.serf.reconnect_timeout, text)),
-    key("", "tombstone_timeout", ValueKind::Text, "TIME  the time after which a member that left is forgotten; default: 24h", |to, text| time(&mut to.serf.tombstone_timeout, text)),
-    key("", "user_event_size_limit", ValueKind::Text, "COUNT  the maximum size of a user event, in bytes; default: 512", |to, text| size(&mut to.serf.event_size, text)),
-    key("", "query_size_limit", ValueKind::Text, "COUNT  the maximum size of a query, in bytes; default: 1024", |to, text| size(&mut to.serf.query_size, text)),
-    key("", "query_response_size_limit", ValueKind::Text, "COUNT  the maximum size of a response, in bytes; default: 1024", |to, text| size(&mut to.serf.response_size, text)),
+    key("", "reconnect_interval", ValueKind::Text, "TIME  the pause between two tries to reach failed members; default: 30s", |to, text| set_interval(&mut to.serf.reconnect_interval, text)),
+    key("", "reconnect_timeout", ValueKind::Text, "TIME  the time after which a failed member is forgotten; default: 24h", |to, text| set_duration(&mut to.serf.reconnect_timeout, text)),
+    key("", "tombstone_timeout", ValueKind::Text, "TIME  the time after which a member that left is forgotten; default: 24h", |to, text| set_duration(&mut to.serf.tombstone_timeout, text)),
+    key("", "user_event_size_limit", ValueKind::Text, "COUNT  the maximum size of a user event, in bytes; default: 512", |to, text| set_size(&mut to.serf.event_size, text)),
+    key("", "query_size_limit", ValueKind::Text, "COUNT  the maximum size of a query, in bytes; default: 1024", |to, text| set_size(&mut to.serf.query_size, text)),
+    key("", "query_response_size_limit", ValueKind::Text, "COUNT  the maximum size of a response, in bytes; default: 1024", |to, text| set_size(&mut to.serf.response_size, text)),
     // Serf's settings that have no effect here.
     key("discover", "discover", ValueKind::Text, "CLUSTER  find members by mDNS", |to, _| warn_without_effect(to, MDNS)).without_effect(),
     key("mdns-iface", "", ValueKind::Text, "LINK  use mDNS on this link", |to, _| warn_without_effect(to, MDNS)).without_effect(),
@@ -265,7 +265,7 @@ fn protocol(to: &mut Settings, text: &str) -> base::Result<()> {
 }
 
 /// Sets a duration. As in Serf, zero stands for the default, so that no action repeats in a busy loop.
-fn time(to: &mut Duration, text: &str) -> base::Result<()> {
+fn set_duration(to: &mut Duration, text: &str) -> base::Result<()> {
     let duration = parse_duration(text)?;
     if !duration.is_zero() {
         *to = duration;
@@ -273,15 +273,15 @@ fn time(to: &mut Duration, text: &str) -> base::Result<()> {
     Ok(())
 }
 
-/// Sets a duration as `time` does, but to one second at least.
-fn pause(to: &mut Duration, text: &str) -> base::Result<()> {
-    time(to, text)?;
+/// Sets a duration as `set_duration` does, but to one second at least.
+fn set_interval(to: &mut Duration, text: &str) -> base::Result<()> {
+    set_duration(to, text)?;
     *to = (*to).max(Duration::from_secs(1));
     Ok(())
 }
 
 /// Sets a size. As in Serf, zero stands for the default.
-fn size(to: &mut usize, text: &str) -> base::Result<()> {
+fn set_size(to: &mut usize, text: &str) -> base::Result<()> {
     let bytes = number(text)?;
     if bytes != 0 {
         *to = bytes;
@@ -312,9 +312,9 @@ fn parse_duration(text: &str) -> base::Result<Duration> {
     let mut all = Duration::ZERO;
     while !rest.is_empty() {
         let digits = rest.find(|letter: char| !letter.is_ascii_digit() && letter != '.').ok_or_else(wrong)?;
-        let (count, unit) = rest.split_at(digits);
-        let letters = unit.find(|letter: char| letter.is_ascii_digit()).unwrap_or(unit.len());
-        let (unit, next) = unit.split_at(letters);
+        let (count, after_count) = rest.split_at(digits);
+        let letters = after_count.find(|letter: char| letter.is_ascii_digit()).unwrap_or(after_count.len());
+        let (unit, next) = after_count.split_at(letters);
 
         let seconds = match unit {
             "h" => 3600.0,

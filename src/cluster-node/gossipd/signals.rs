@@ -34,8 +34,8 @@ impl Signals {
         let (waker, woken) = UnixStream::pair()?;
         woken.set_nonblocking(true)?;
 
-        let flag = |signal| (signal, Arc::default());
-        let flags = [Signal::Interrupt, Signal::Terminate, Signal::Hangup, Signal::Child, Signal::Counters].map(flag);
+        let signals = [Signal::Interrupt, Signal::Terminate, Signal::Hangup, Signal::Child, Signal::Counters];
+        let flags = signals.map(|signal| (signal, Arc::new(AtomicBool::new(false))));
         for ((_, flag), number) in flags.iter().zip([SIGINT, SIGTERM, SIGHUP, SIGCHLD, SIGUSR1]) {
             // In this order, the flag is already set when the pipe wakes the loop.
             signal_hook::flag::register(number, Arc::clone(flag))?;
@@ -57,6 +57,7 @@ impl Signals {
 
     /// Returns the signals that have arrived since the last call, each once.
     pub fn take(&self) -> Vec<Signal> {
+        // Discards the bytes that have woken the loop.
         let mut bytes = [0; 64];
         while matches!((&self.woken).read(&mut bytes), Ok(1..)) {}
         self.flags.iter().filter(|(_, flag)| flag.swap(false, Ordering::SeqCst)).map(|(signal, _)| *signal).collect()

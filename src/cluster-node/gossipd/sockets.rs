@@ -231,7 +231,8 @@ mod tests {
     #[test]
     fn port_unreachable_is_read_from_the_error_queue() {
         let mapped = Ipv4Addr::LOCALHOST.to_ipv6_mapped();
-        for (own, other, to) in [
+        // An IPv6 socket sends to the IPv4-mapped form of the address.
+        for (own, other, mapped_ip) in [
             (SocketAddr::from((Ipv4Addr::LOCALHOST, 0)), SocketAddr::from((Ipv4Addr::LOCALHOST, 0)), None),
             (SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0)), SocketAddr::from((Ipv4Addr::LOCALHOST, 0)), Some(mapped)),
         ] {
@@ -243,7 +244,7 @@ mod tests {
             let free =
                 UdpSocket::bind(other).and_then(|socket| socket.local_addr()).expect("a port that is free again");
             assert_eq!(next_unreachable(&udp), Err(Errno::EAGAIN), "nothing was sent");
-            let to = to.map_or(free, |ip| SocketAddr::from((ip, free.port())));
+            let to = mapped_ip.map_or(free, |ip| SocketAddr::from((ip, free.port())));
             udp.send_to(b"x", to).expect("it goes out");
 
             // On the loopback interface the error arrives at once.

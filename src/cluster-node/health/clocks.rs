@@ -19,9 +19,8 @@ const AGREED_FILE: &str = "/run/cluster-os/clocks-agreed";
 pub(crate) fn finding(paths: &Paths, document: &Document, max_age: Duration) -> Option<Finding> {
     let file = paths.resolve(Path::new(AGREED_FILE));
     let now = clock::uptime();
-    let agreed = || files::read(&file).ok()??.parse().ok().map(Time::from_secs);
     let is_recent = |at: Time| at <= now && now.since(at).as_secs() < max_age.as_secs();
-    if paths.is_machine() || agreed().is_some_and(is_recent) {
+    if paths.is_machine() || last_agreement(&file).is_some_and(is_recent) {
         return None;
     }
 
@@ -34,4 +33,10 @@ pub(crate) fn finding(paths: &Paths, document: &Document, max_age: Duration) -> 
         drop(files::replace(&file, &now.secs().to_string(), false, Location::Run));
     }
     finding
+}
+
+/// The uptime in [`AGREED_FILE`]; `None` if the file is missing, unreadable or damaged.
+fn last_agreement(file: &Path) -> Option<Time> {
+    let text = files::read(file).ok().flatten()?;
+    text.parse().ok().map(Time::from_secs)
 }

@@ -64,10 +64,13 @@ pub(crate) fn file_systems(paths: &Paths, config: Option<&Config>) -> Vec<Findin
     let further = of_k3s.into_iter().chain(of_apps).filter(|(point, _)| is_mounted(point));
 
     let mut devices = BTreeSet::new();
-    let points = [(STATE_DIRECTORY, true)].into_iter().chain(further);
-    let points = points.filter(|(point, _)| devices.insert(device(Path::new(point))));
-    let found = points.filter_map(|(point, is_essential)| file_system(paths, point, is_essential));
-    let mut all: Vec<Finding> = found.flat_map(|file_system| file_system.findings()).collect();
+    let mut all: Vec<Finding> = Vec::new();
+    for (point, is_essential) in [(STATE_DIRECTORY, true)].into_iter().chain(further) {
+        let is_new_device = devices.insert(device(Path::new(point)));
+        if is_new_device && let Some(found) = file_system(paths, point, is_essential) {
+            all.extend(found.findings());
+        }
+    }
 
     // On a machine, the more detailed finding about the data partition replaces the general one.
     if let Some(message) = disk_facts::trouble(paths) {

@@ -58,7 +58,7 @@ pub(crate) fn channel(paths: &Paths, config: Option<&Config>) -> Vec<Finding> {
     upgrade_state::scheduler(paths, removed::names).findings(&settings, &upgrade_state::ledger(paths).ledger)
 }
 
-/// Warns of a key in node.yaml that an expelled node knows, and with which it can make a repair stick.
+/// Warns of a key in node.yaml that an expelled node knows. With that key, the expelled node can create a repair stick.
 pub(crate) fn repair_keys(paths: &Paths, config: Option<&Config>) -> Vec<Finding> {
     let Some(config) = config else { return Vec::new() };
     if !paths.is_machine() || !paths.expelled().exists() {
@@ -77,7 +77,7 @@ mod tests {
     use upkeep::machine_status::Disks;
 
     #[test]
-    fn the_stick_is_named_only_while_it_is_there() {
+    fn the_advice_to_remove_the_stick_needs_its_device() {
         let scratch = tempfile::tempdir().unwrap();
         fs::create_dir(scratch.path().join("dev")).unwrap();
         let paths = Paths::new(scratch.path().to_owned());

@@ -58,13 +58,15 @@ impl Survey {
         let config = host.config().ok();
         let with_k3s = config.filter(|config| config.is_k3s_enabled());
         thread::scope(|scope| {
-            let condition = with_k3s.map(|it| scope.spawn(move || k3s::condition(paths, it, depth != Depth::Status)));
-            let inspection = with_k3s.map(|config| scope.spawn(move || inspect(paths, config, depth)));
+            let condition_thread =
+                with_k3s.map(|it| scope.spawn(move || k3s::condition(paths, it, depth != Depth::Status)));
+            let inspection_thread = with_k3s.map(|config| scope.spawn(move || inspect(paths, config, depth)));
 
             let mut survey = Survey::without_kubernetes(host);
-            show(&survey, with_k3s.is_none() || survey.findings.problem().is_some());
+            let is_decided = with_k3s.is_none() || survey.findings.problem().is_some();
+            show(&survey, is_decided);
 
-            survey.kubernetes = condition.and_then(|thread| thread.join().ok()?);
+            survey.kubernetes = condition_thread.and_then(|thread| thread.join().ok().flatten());
             survey.findings.extend(survey.kubernetes.as_ref().and_then(Condition::finding));
             // If the API does not answer, the stored findings about Kubernetes are out of date, and are left out. The
             // finding about the node's condition has the cause.
@@ -76,7 +78,7 @@ impl Survey {
             show(&interim, true);
 
             survey.add_clocks(paths, config, depth);
-            if let Some(thread) = inspection {
+            if let Some(thread) = inspection_thread {
                 let Inspection { kinds, findings } = match thread.join() {
                     Ok(inspection) if has_api => inspection,
                     _ => Inspection::default(),
@@ -151,7 +153,9 @@ impl Survey {
     pub fn check(&self, paths: &Paths) -> Result<String, Failure> {
         let with_warnings = |line: String| {
             let further = self.findings.warnings().map(Finding::to_string).filter(|message| !line.contains(message));
-            printable(&further.fold(line.clone(), |line, message| format!("{line}; warning: {message}")))
+            let mut parts = vec![line.clone()];
+            parts.extend(further);
+            printable(&parts.join("; warning: "))
         };
         let Some(problem) = self.findings.problem() else {
             let document = self.report.as_ref().map_err(Failure::clone)?;

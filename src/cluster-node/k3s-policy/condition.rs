@@ -106,8 +106,8 @@ impl Condition {
     /// have the same problem.
     pub fn finding(&self) -> Option<Finding> {
         let text = format!("in Kubernetes this node is {}", self.problem()?);
-        let finding = |key| Finding::error(Kind::K3s, key, &text, "see 'initctl logs k3s'");
-        let finding = if self.lacks_api { finding("servers").cluster_wide() } else { finding("") };
+        let error = |key| Finding::error(Kind::K3s, key, &text, "see 'initctl logs k3s'");
+        let finding = if self.lacks_api { error("servers").cluster_wide() } else { error("") };
         Some(Finding { is_waiting: self.starting.is_some(), ..finding })
     }
 
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn a_k3s_that_starts_is_not_wrong() {
+    fn a_first_start_has_no_finding_and_a_later_one_is_waiting() {
         let first = Condition::first_start("waiting for wg0".to_owned());
         assert_eq!(first.text(), "starting; waiting for wg0");
         assert_eq!(first.finding(), None);

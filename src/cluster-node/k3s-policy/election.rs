@@ -90,29 +90,29 @@ pub fn step(own: &Server, others: &[Server], is_stable: bool) -> Step {
     }
 
     let needed = usize::from(*expect);
-    let voters = |id_prefix: &str| all().filter(|server| server.ballot.vote.as_deref() == Some(id_prefix)).count();
+    let votes_for = |id_prefix: &str| all().filter(|server| server.ballot.vote.as_deref() == Some(id_prefix)).count();
     let Some(vote) = vote else {
         let missing = needed.saturating_sub(present().count());
         if missing > 0 {
             return Step::Wait(format!("{missing} of {needed} servers missing; here: {}", names(present())));
         }
 
-        let leader = present().min_by_key(|server| (Reverse(voters(server.id_prefix())), &server.id));
+        let leader = present().min_by_key(|server| (Reverse(votes_for(server.id_prefix())), &server.id));
         return match leader {
             Some(leader) if is_stable => Step::Vote(leader.id_prefix().to_owned()),
             _ => Step::Wait(format!("all {needed} servers are here; about to vote")),
         };
     };
 
-    if voters(vote) >= needed && vote == own.id_prefix() {
+    if votes_for(vote) >= needed && vote == own.id_prefix() {
         return Step::Begin;
     }
     if !all().any(|server| server.id_prefix() == vote) {
         return Step::Wait(format!("this node has voted for {vote}, which gossip does not show; {REMEDY}"));
     }
 
-    let leader = all().min_by_key(|server| (Reverse(voters(server.id_prefix())), &server.id)).unwrap_or(own);
-    let count = voters(leader.id_prefix());
+    let leader = all().min_by_key(|server| (Reverse(votes_for(server.id_prefix())), &server.id)).unwrap_or(own);
+    let count = votes_for(leader.id_prefix());
     let first = &leader.name;
     if count >= needed {
         return Step::Wait(format!("{first} has all {needed} votes and begins the cluster"));
@@ -146,7 +146,7 @@ mod tests {
 
     /// Parses a list of servers: `NAME`, or `NAME>NAME` with its vote. `-` before it: it is not alive.
     fn servers(text: &str, expect: u8) -> Vec<Server> {
-        let id = |name: &str| format!("{name}{name}{name}{name}{name}{name}{name}{name}-id");
+        let id = |name: &str| format!("{}-id", name.repeat(8));
         let server = |word: &str| {
             let alive = !word.starts_with('-');
             let word = word.trim_start_matches('-');

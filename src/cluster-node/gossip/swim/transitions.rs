@@ -47,13 +47,13 @@ impl Suspicions {
 
     /// Starts a suspicion, or replaces the one of this member.
     fn start(&mut self, slot: Slot, suspicion: Suspicion) {
-        self.drop(slot);
+        self.cancel(slot);
         self.ends.insert((suspicion.until(), slot));
         self.of.insert(slot, suspicion);
     }
 
     /// Ends the suspicion of this member, if there is one.
-    fn drop(&mut self, slot: Slot) {
+    fn cancel(&mut self, slot: Slot) {
         if let Some(suspicion) = self.of.remove(&slot) {
             self.ends.remove(&(suspicion.until(), slot));
         }
@@ -73,12 +73,12 @@ impl Suspicions {
     }
 
     /// Removes a suspicion whose time has passed, and returns its member.
-    fn ended(&mut self, now: Time) -> Option<Slot> {
+    fn pop_expired(&mut self, now: Time) -> Option<Slot> {
         let (at, slot) = *self.ends.first()?;
         if at > now {
             return None;
         }
-        self.drop(slot);
+        self.cancel(slot);
         Some(slot)
     }
 }
@@ -86,11 +86,12 @@ impl Suspicions {
 impl Swim {
     /// Handles an alive message: adds a new member, or updates a known one.
     pub(super) fn alive(&mut self, cx: &mut Context, alive: Alive) {
-        let known = self.table.find(&alive.node);
-        if known == Some(ME) && self.is_leaving() {
+        let slot = self.table.find(&alive.node);
+        if slot == Some(ME) && self.is_leaving() {
             return;
         }
-        let known = known.and_then(|slot| Some((slot, self.table.get(slot)?.clone())));
+
+        let known = slot.and_then(|slot| Some((slot, self.table.get(slot)?.clone())));
         let before = known.as_ref().map(|(_, member)| member.incarnation);
         if let Some(why) = unusable(&alive, before) {
             return self.warn(Warning::Unusable { node: short(&alive.node), why });
@@ -169,7 +170,7 @@ impl Swim {
             return;
         }
 
-        self.suspicions.drop(slot);
+        self.suspicions.cancel(slot);
         let Alive { incarnation, addr, port, meta, .. } = alive;
         let updated = Record { name: member.name.clone(), addr, port, meta, vsn };
         let record = if updated == *member.record { member.record.clone() } else { Arc::new(updated) };
@@ -255,7 +256,7 @@ impl Swim {
 
     /// Declares suspects dead that have not refuted in time.
     pub(super) fn end_suspicions(&mut self, cx: &mut Context) {
-        while let Some(slot) = self.suspicions.ended(cx.now) {
+        while let Some(slot) = self.suspicions.pop_expired(cx.now) {
             let Some(member) = self.table.get(slot).filter(|member| member.state == State::Suspect) else { continue };
             let incarnation = member.incarnation;
             let node = member.name.clone();
@@ -291,7 +292,7 @@ impl Swim {
 
         let gone = member.state.is_gone();
         let name = member.name.clone();
-        self.suspicions.drop(slot);
+        self.suspicions.cancel(slot);
         if gone {
             return None;
         }
@@ -370,7 +371,8 @@ impl Swim {
         // so high that the other members reject it.
         let max_incarnation =
             if self.table.find(node) == Some(ME) { MAX_REFUTED_INCARNATION } else { HIGH_INCARNATION };
-        if incarnation > self.member(node).map_or(0, |member| member.incarnation).max(max_incarnation) {
+        let known_incarnation = self.member(node).map_or(0, |member| member.incarnation);
+        if incarnation > known_incarnation.max(max_incarnation) {
             self.warn(Warning::Irrefutable(node.clone()));
             return false;
         }
@@ -380,7 +382,8 @@ impl Swim {
 
 /// Whether the incarnation is too high for a node whose last known one was `before`.
 fn is_implausible(incarnation: u32, before: Option<u32>) -> bool {
-    incarnation >= before.unwrap_or(0).max(HIGH_INCARNATION).saturating_add(MAX_INCARNATION_STEP)
+    let baseline = before.unwrap_or(0).max(HIGH_INCARNATION);
+    incarnation >= baseline.saturating_add(MAX_INCARNATION_STEP)
 }
 
 /// The name, truncated to [`MAX_NAME_BYTES`].
@@ -431,7 +434,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_begins_with_itself() {
+    fn a_new_node_is_its_only_member() {
         let mut fixture = Fixture::new();
         assert_eq!(fixture.state("me"), Some((State::Alive, 1)));
         assert_eq!(fixture.queued(), [Message::Alive(mine(1, b"mine"))]);
@@ -637,7 +640,7 @@ mod tests {
         let mut fixture = Fixture::among(&["b"]);
         fixture.receive(suspect("me", HIGH_INCARNATION + MAX_INCARNATION_STEP, "b"));
         assert_eq!(fixture.state("me"), Some((State::Alive, 1)));
-        // A node that was accused like this before its restart does refute it.
+        // It refutes one just above `HIGH_INCARNATION`, which others may remember from before its restart.
         fixture.receive(dead("me", HIGH_INCARNATION + 1, "b"));
         assert_eq!(fixture.state("me"), Some((State::Alive, HIGH_INCARNATION + 2)));
 
@@ -700,7 +703,7 @@ mod tests {
     }
 
     #[test]
-    fn the_dead_and_the_left() {
+    fn a_dead_or_left_member_changes_only_by_a_newer_alive_message() {
         let mut fixture = Fixture::among(&["b", "c"]);
         fixture.receive(dead("b", 0, "c"));
         fixture.receive(dead("x", 1, "c"));
@@ -729,7 +732,7 @@ mod tests {
     }
 
     #[test]
-    fn other_tags_are_another_incarnation() {
+    fn an_update_of_the_tags_raises_the_incarnation() {
         let mut fixture = Fixture::among(&["b"]);
         fixture.handle(Event::UpdateMeta(b"new".to_vec()));
         assert_eq!(fixture.queued(), [Message::Alive(mine(2, b"new"))]);

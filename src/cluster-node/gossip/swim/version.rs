@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn living_members_decide_the_common_versions() {
+    fn only_a_version_that_all_nodes_support_is_admitted() {
         let mut common = VersionRange::default();
         common.narrow(&USUAL);
         common.narrow(&[1, 3, 2, 2, 4, 4]);

@@ -187,19 +187,20 @@ impl Keyring {
     /// Makes an installed key the primary.
     pub fn use_key(&mut self, key: &[u8]) -> Result<(), KeyError> {
         let at = self.keys().position(|known| known.bytes() == key).ok_or(KeyError::Absent)?;
-        if let Some(first) = self.keys.get_mut(..=at) {
-            first.rotate_right(1);
+        if let Some(up_to_key) = self.keys.get_mut(..=at) {
+            up_to_key.rotate_right(1);
         }
         Ok(())
     }
 
     /// Removes a key that is not the primary. Returns whether it was there.
     pub fn remove(&mut self, key: &[u8]) -> Result<bool, KeyError> {
-        let at = self.keys().position(|known| known.bytes() == key);
-        if at == Some(0) {
+        let Some(at) = self.keys().position(|known| known.bytes() == key) else { return Ok(false) };
+        if at == 0 {
             return Err(KeyError::Primary);
         }
-        Ok(at.map(|at| self.keys.remove(at)).is_some())
+        self.keys.remove(at);
+        Ok(true)
     }
 
     /// Encrypts `bytes` with the primary key. A nonce must never be reused. `aad` is authenticated, but is not part of
@@ -231,14 +232,14 @@ impl Keyring {
     /// Decrypts a message in place with any of the keys. If none fits, returns false, and the content of `sealed` is
     /// unspecified.
     pub fn open(&self, aad: &[u8], sealed: &mut Vec<u8>) -> bool {
-        let Some(length) = self.opened(aad, sealed) else { return false };
+        let Some(length) = self.decrypt_in_place(aad, sealed) else { return false };
         sealed.truncate(1 + NONCE_BYTES + length);
         sealed.drain(..1 + NONCE_BYTES);
         true
     }
 
     /// Decrypts a message in place, and returns the length of the plaintext, which begins after the nonce.
-    fn opened(&self, aad: &[u8], sealed: &mut [u8]) -> Option<usize> {
+    fn decrypt_in_place(&self, aad: &[u8], sealed: &mut [u8]) -> Option<usize> {
         let (version, rest) = sealed.split_first_mut()?;
         let (nonce, rest) = rest.split_first_chunk_mut::<NONCE_BYTES>()?;
         let (body, tag) = rest.split_last_chunk_mut::<TAG_BYTES>()?;
@@ -310,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn padding_comes_off_and_only_if_it_is_whole() {
+    fn padding_is_removed_and_a_truncated_or_changed_message_is_refused() {
         let ring = Keyring::new(key(32, 1)).unwrap();
         for length in 0..50 {
             let bytes = vec![9; length];

@@ -56,16 +56,16 @@ pub(super) fn vectors() -> Vec<Vector> {
 struct Check {
     name: &'static str,
     same: usize,
-    other: Vec<String>,
+    differences: Vec<String>,
 }
 
 impl Check {
     /// Compares the bytes of a part with those of the capture.
-    fn same(&mut self, what: &str, ours: &[u8], theirs: &[u8]) {
+    fn compare(&mut self, what: &str, ours: &[u8], theirs: &[u8]) {
         if ours == theirs {
             self.same += 1;
         } else {
-            self.other.push(format!("{}: {what}", self.name));
+            self.differences.push(format!("{}: {what}", self.name));
         }
     }
 
@@ -77,13 +77,13 @@ impl Check {
             let nonce = bytes[1..13].try_into().unwrap();
             assert!(ring.open(b"", &mut bytes));
             let version = if vector.bytes[0] == 0 { Version::Padded } else { Version::Plain };
-            self.same("seal", &ring.seal(version, nonce, b"", &bytes), &vector.bytes);
+            self.compare("seal", &ring.seal(version, nonce, b"", &bytes), &vector.bytes);
         }
 
         if bytes[0] == kind::CRC {
             // A type byte, then a checksum of 4 bytes.
             let inside = bytes.split_off(5);
-            self.same("checksum", &crc32fast::hash(&inside).to_be_bytes(), &bytes[1..]);
+            self.compare("checksum", &crc32fast::hash(&inside).to_be_bytes(), &bytes[1..]);
             bytes = inside;
         }
 
@@ -97,38 +97,36 @@ impl Check {
 
         // A compound has a type byte, the number of its parts, the length of each in 2 bytes, and then the parts.
         let count = usize::from(bytes[1]);
-        let mut at = 2 + 2 * count;
-        let parts: Vec<Vec<u8>> = bytes[2..at]
-            .chunks(2)
-            .map(|length| {
-                let from = at;
-                at += usize::from(length[0]) << 8 | usize::from(length[1]);
-                bytes[from..at].to_vec()
-            })
-            .collect();
+        let (lengths, mut bodies) = bytes[2..].split_at(2 * count);
+        let mut parts = Vec::new();
+        for length in lengths.chunks(2) {
+            let (part, rest) = bodies.split_at(usize::from(u16::from_be_bytes([length[0], length[1]])));
+            parts.push(part.to_vec());
+            bodies = rest;
+        }
 
         let again = packet::encode(&parts, None, &Layers::default(), &mut SplitMix64(0));
-        self.same("compound", &again[0], &bytes);
+        self.compare("compound", &again[0], &bytes);
         parts
     }
 
     /// Decompresses a message, and checks that it can be compressed again.
     fn decompressed(&mut self, bytes: &[u8]) -> Vec<u8> {
         let inside = lzw::decompressed(&lzw::body(&bytes[1..]).unwrap(), 1 << 20).unwrap();
-        self.same("compression", &lzw::compressed(&inside).unwrap(), bytes);
+        self.compare("compression", &lzw::compressed(&inside).unwrap(), bytes);
         inside
     }
 
     /// Checks a message and its content.
     fn message(&mut self, bytes: &[u8]) {
         let message = Message::decode(bytes).unwrap();
-        self.same("message", &message.encode(), bytes);
+        self.compare("message", &message.encode(), bytes);
         match message {
             Message::User(bytes) => self.serf(&bytes),
             Message::Ack(Ack { payload, .. }) if !payload.is_empty() => {
                 let coordinate = Coordinate::decode(&payload).unwrap();
                 assert_eq!(coordinate.vec.len(), 8);
-                self.same("coordinate", &coordinate.encode(), &payload);
+                self.compare("coordinate", &coordinate.encode(), &payload);
             }
             Message::Alive(alive) => self.tags(&alive.meta),
             _ => {}
@@ -140,14 +138,14 @@ impl Check {
         let decoded = tags::decode(meta);
         let ours = if meta[0] == 0xff { tags::encode(&decoded) } else { tags::encode_role(&decoded) };
         assert_eq!(tags::decode(&ours), decoded);
-        self.same("tags", &ours, meta);
+        self.compare("tags", &ours, meta);
     }
 
     /// Checks one of Serf's messages, and any message in its payload.
     fn serf(&mut self, bytes: &[u8]) {
         let message = SerfMessage::decode(bytes).unwrap();
         assert_eq!(SerfMessage::decode(&message.encode()), Ok(message.clone()));
-        self.same("serf", &message.encode(), bytes);
+        self.compare("serf", &message.encode(), bytes);
         match message {
             // The first byte of a payload is its type: 6 is a vote on a name, 7 a key request, and 8 a key response.
             SerfMessage::Query(query)
@@ -166,7 +164,7 @@ impl Check {
 
     /// Checks a state and its content.
     fn push_pull(&mut self, state: &PushPull, bytes: &[u8]) {
-        self.same("push/pull", &state.encode(), bytes);
+        self.compare("push/pull", &state.encode(), bytes);
         state.nodes.iter().for_each(|node| self.tags(&node.meta));
         self.serf(&state.user);
     }
@@ -181,7 +179,7 @@ impl Check {
             let nonce = inside[1..13].try_into().unwrap();
             assert!(ring.open(&head, &mut inside));
             let sealed = ring.seal(Version::Plain, nonce, &head, &inside);
-            self.same("seal", &[head, sealed].concat(), &vector.bytes);
+            self.compare("seal", &[head, sealed].concat(), &vector.bytes);
             bytes = inside;
         }
         if bytes[0] == kind::COMPRESS { self.decompressed(&bytes) } else { bytes }
@@ -211,7 +209,7 @@ fn captures_of_serf_survive_a_round_trip() {
         match bytes[0] {
             kind::PING => {
                 let request = Incoming::<Request>::new().feed(&vector.bytes, &vector.layers()).unwrap().unwrap();
-                check.same("ping", &request.encode(&plain, rng), &bytes);
+                check.compare("ping", &request.encode(&plain, rng), &bytes);
             }
             kind::PUSH_PULL => {
                 let request = Incoming::<Request>::new().feed(&vector.bytes, &vector.layers()).unwrap();
@@ -222,11 +220,11 @@ fn captures_of_serf_survive_a_round_trip() {
             }
             _ => {
                 let reply = Incoming::<Reply>::new().feed(&vector.bytes, &vector.layers()).unwrap().unwrap();
-                check.same("reply", &reply.encode(&plain, rng), &bytes);
+                check.compare("reply", &reply.encode(&plain, rng), &bytes);
             }
         }
     }
 
     // 179 parts are encoded to the bytes of the capture.
-    assert_eq!((check.same, check.other), (179, KNOWN_DIFFERENCES.map(str::to_owned).to_vec()));
+    assert_eq!((check.same, check.differences), (179, KNOWN_DIFFERENCES.map(str::to_owned).to_vec()));
 }

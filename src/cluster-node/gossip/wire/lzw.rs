@@ -91,7 +91,7 @@ mod tests {
     use super::{body, compressed, decompressed};
     use base::rng::{Rng, SplitMix64};
 
-    fn small(bytes: &[u8]) -> Vec<u8> {
+    fn compressed_body(bytes: &[u8]) -> Vec<u8> {
         body(&compressed(bytes).unwrap()[1..]).unwrap().into_owned()
     }
 
@@ -103,23 +103,23 @@ mod tests {
             let mut noise = vec![0; length];
             rng.fill(&mut noise);
             for bytes in [letters, noise, vec![0; length]] {
-                assert_eq!(decompressed(&small(&bytes), length).unwrap(), bytes);
+                assert_eq!(decompressed(&compressed_body(&bytes), length).unwrap(), bytes);
             }
         }
     }
 
     #[test]
     fn a_decompression_bomb_is_refused() {
-        let bomb = small(&vec![0; 8 << 20]);
+        let bomb = compressed_body(&vec![0; 8 << 20]);
         assert!(bomb.len() < 8_000, "{}", bomb.len());
         assert!(decompressed(&bomb, 65_535).is_err());
-        assert!(decompressed(&small(b"ab"), 1).is_err());
-        assert!(decompressed(&small(b"ab"), 2).is_ok());
+        assert!(decompressed(&compressed_body(b"ab"), 1).is_err());
+        assert!(decompressed(&compressed_body(b"ab"), 2).is_ok());
     }
 
     #[test]
     fn truncated_input_is_refused() {
-        let whole = small(&vec![7; 2000]);
+        let whole = compressed_body(&vec![7; 2000]);
         for cut in 0..whole.len() {
             assert!(decompressed(&whole[..cut], 10_000).is_err(), "{cut}");
         }
@@ -131,6 +131,7 @@ mod tests {
     #[test]
     fn another_compression_is_refused() {
         let mut frame = compressed(b"a").unwrap();
+        // The value of the field `Algo`.
         frame[7] = 1;
         assert!(body(&frame[1..]).is_err());
         assert!(body(b"\x80").unwrap().is_empty());

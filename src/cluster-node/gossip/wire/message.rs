@@ -100,7 +100,7 @@ impl PingSource {
     }
 
     /// Decodes the field `name` into `source`.
-    fn take(source: &mut Option<PingSource>, name: &str, reader: &mut Reader<'_>) -> Result<(), Malformed> {
+    fn read_field(source: &mut Option<PingSource>, name: &str, reader: &mut Reader<'_>) -> Result<(), Malformed> {
         let source = source.get_or_insert_default();
         match name {
             "SourceAddr" => source.addr = reader.get()?,
@@ -112,7 +112,7 @@ impl PingSource {
     }
 
     /// Returns the decoded source, or `None` if all its fields are zero.
-    fn some(source: Option<PingSource>) -> Option<PingSource> {
+    fn unless_zero(source: Option<PingSource>) -> Option<PingSource> {
         source.filter(|source| *source != PingSource::default())
     }
 }
@@ -143,11 +143,11 @@ impl Unpack for Ping {
             match name {
                 "SeqNo" => ping.seq = reader.get()?,
                 "Node" => ping.node = reader.get()?,
-                _ => PingSource::take(&mut ping.source, name, reader)?,
+                _ => PingSource::read_field(&mut ping.source, name, reader)?,
             }
             Ok(())
         })?;
-        ping.source = PingSource::some(ping.source);
+        ping.source = PingSource::unless_zero(ping.source);
         Ok(ping)
     }
 }
@@ -194,11 +194,11 @@ impl Unpack for IndirectPing {
                 "Port" => ping.port = reader.get()?,
                 "Node" => ping.node = reader.get()?,
                 "Nack" => ping.nack = reader.get()?,
-                _ => PingSource::take(&mut ping.source, name, reader)?,
+                _ => PingSource::read_field(&mut ping.source, name, reader)?,
             }
             Ok(())
         })?;
-        ping.source = PingSource::some(ping.source);
+        ping.source = PingSource::unless_zero(ping.source);
         Ok(ping)
     }
 }
@@ -323,7 +323,7 @@ mod tests {
     use crate::Name;
 
     #[test]
-    fn an_address_is_the_bytes_it_came_in() {
+    fn an_address_keeps_its_received_encoding() {
         let mapped = Addr([0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0xff, 0xff, 10, 9, 8, 7].to_vec());
         let short = Addr(vec![10, 9, 8, 7]);
         assert_ne!(mapped, short);
@@ -341,6 +341,7 @@ mod tests {
         let source = PingSource { addr: Addr(vec![127, 0, 0, 1]), port: 0, node: Name::default() };
         for source in [None, Some(source)] {
             let ping = Message::Ping(Ping { seq: 1, node: Name::from("b"), source: source.clone() });
+            // 0x82 begins a map of two fields. Of the source, only the address is added.
             assert_eq!(ping.encode()[1], 0x82 + u8::from(source.is_some()));
             assert_eq!(Message::decode(&ping.encode()), Ok(ping));
             let indirect = Message::IndirectPing(IndirectPing { source, ..IndirectPing::default() });

@@ -155,8 +155,8 @@ impl Unpacking {
 
     /// Decodes the parts of a compound, whose lengths all come first. Truncated and empty parts are skipped.
     fn parts(&mut self, bytes: &[u8], depth: usize) -> Result<(), Malformed> {
-        let lengths = bytes.split_first().and_then(|(count, rest)| rest.split_at_checked(usize::from(*count) * 2));
-        let Some((lengths, mut bodies)) = lengths else {
+        let split = bytes.split_first().and_then(|(count, rest)| rest.split_at_checked(usize::from(*count) * 2));
+        let Some((lengths, mut bodies)) = split else {
             self.broken(TRUNCATED);
             return Ok(());
         };
@@ -226,25 +226,30 @@ mod tests {
     fn all_layers_survive_a_round_trip() {
         let ring = ring(1);
         for bits in 0..8 {
-            let layers = Layers { keyring: (bits & 1 != 0).then_some(&ring), compress: bits & 2 != 0 };
+            // Each bit turns one layer on.
+            let is_encrypted = bits & 1 != 0;
+            let compress = bits & 2 != 0;
+            let has_checksum = bits & 4 != 0;
+            let layers = Layers { keyring: is_encrypted.then_some(&ring), compress };
+
             for count in [1, 2, 60, 127] {
-                let pmax = (bits & 4 != 0).then_some(5);
+                let pmax = has_checksum.then_some(5);
                 let packets = encode(&nacks(count), pmax, &layers, &mut SplitMix64(bits));
                 assert_eq!(packets.len(), 1);
 
                 let packet = decode(&packets[0], &layers).unwrap();
                 assert_eq!((seqs(&packet), packet.broken), ((0..count).collect(), 0));
-                let sum = bits & 5 == 4;
-                assert_eq!(packets[0][0] == kind::CRC, sum, "{bits}");
+                // Encryption hides the type byte of the checksum.
+                assert_eq!(packets[0][0] == kind::CRC, has_checksum && !is_encrypted, "{bits}");
             }
         }
     }
 
     #[test]
     fn old_protocol_versions_get_no_checksum() {
-        for (pmax, sum) in [(None, false), (Some(4), false), (Some(5), true)] {
+        for (pmax, has_checksum) in [(None, false), (Some(4), false), (Some(5), true)] {
             let packets = encode(&nacks(1), pmax, &PLAIN, &mut SplitMix64(1));
-            assert_eq!(packets[0][0] == kind::CRC, sum);
+            assert_eq!(packets[0][0] == kind::CRC, has_checksum);
         }
     }
 
@@ -284,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn nesting_and_numbers_are_bounded() {
+    fn the_depth_and_the_number_of_messages_are_limited() {
         let nack = nacks(1).remove(0);
         let nested = (0..16).fold(nack.clone(), |inside, _| compound(&[&inside]));
         assert_eq!(seqs(&decode(&nested, &PLAIN).unwrap()), [0]);
@@ -303,8 +308,8 @@ mod tests {
         let half = lzw::compressed(&vec![kind::USER; 40_000]).unwrap();
         let packet = decode(&compound(&[&half, &half, &half]), &PLAIN).unwrap();
         assert_eq!((packet.messages.len(), packet.broken), (1, 2));
-        let quine = (0..3).fold(nacks(1).remove(0), |inside, _| lzw::compressed(&inside).unwrap());
-        assert_eq!(seqs(&decode(&quine, &PLAIN).unwrap()), [0]);
+        let compressed_thrice = (0..3).fold(nacks(1).remove(0), |inside, _| lzw::compressed(&inside).unwrap());
+        assert_eq!(seqs(&decode(&compressed_thrice, &PLAIN).unwrap()), [0]);
     }
 
     #[test]
@@ -331,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn the_old_padding_is_taken() {
+    fn a_packet_with_the_old_padding_is_accepted() {
         let ours = ring(1);
         let sealed = ours.seal(Version::Padded, [3; 12], b"", &nacks(1)[0]);
         let packet = decode(&sealed, &Layers { keyring: Some(&ours), ..PLAIN }).unwrap();

@@ -170,12 +170,15 @@ fn log_in(mut server: Command) -> io::Result<()> {
     match output(client.args(["-T", "-y", "-y", "-i", "check.key", "root@127.0.0.1"])) {
         Ok(stdout) if stdout.contains(SHELL_OUTPUT) => Ok(()),
         Ok(_) => Err(io::Error::other("root's shell does not answer")),
-        Err(error) => Err(refusal(&fs::read_to_string("check.log")?).map_or(error, io::Error::other)),
+        Err(error) => {
+            let server_log = fs::read_to_string("check.log")?;
+            Err(first_unusual_message(&server_log).map_or(error, io::Error::other))
+        }
     }
 }
 
 /// The first message of the server that is not routine. A line is `[PID] MONTH DAY TIME MESSAGE`.
-fn refusal(log: &str) -> Option<&str> {
+fn first_unusual_message(log: &str) -> Option<&str> {
     let routine = ["Not backgrounding", "Failed loading", "Generated", "Child connection", "Pubkey auth", "Exit"];
     let mut messages = log.lines().filter_map(|line| line.splitn(5, ' ').nth(4));
     messages.find(|message| !routine.iter().any(|start| message.starts_with(start)) && !message.contains("Early exit"))

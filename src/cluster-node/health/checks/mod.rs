@@ -57,12 +57,12 @@ pub fn run(paths: &Paths, only: Option<&BTreeSet<Check>>) -> Results {
 
     // On a machine only a stop by the owner excuses a unit, because a new image could have disabled it.
     let is_stopped = |unit: &UnitStatus| if host.is_machine() { stopped.contains(&*unit.name) } else { unit.off() };
-    let unit = |name: &str| units.iter().find(|unit| unit.name == name && !is_stopped(unit));
+    let enabled_k3s = || units.iter().find(|unit| unit.name == "k3s" && !is_stopped(unit));
     let of_kubernetes = |config: &Config| match units.iter().find(|unit| unit.name == "k3s") {
         None if config.is_k3s_enabled() && !units.is_empty() => {
             Some(Err(Finding::error(Kind::K3s, "no-unit", "the unit k3s is missing", "see 'initctl status'")))
         }
-        _ => kubernetes(paths, config, unit("k3s")?),
+        _ => kubernetes(paths, config, enabled_k3s()?),
     };
 
     let checks: [(Check, &dyn Fn() -> Outcome); 8] = [
@@ -71,16 +71,16 @@ pub fn run(paths: &Paths, only: Option<&BTreeSet<Check>>) -> Results {
         (Check::Login, &|| login::check(host, &units, &stopped)),
         (Check::Peer, &|| Some(network::peer(paths).map_err(|silence| mesh_fault().unwrap_or(silence)))),
         (Check::Kubernetes, &|| with_config(&of_kubernetes)),
-        (Check::NewPod, &|| if only.is_some() { new_pod(paths, unit("k3s")?) } else { None }),
-        (Check::PodTraffic, &|| with_config(&|config| unit("k3s").and_then(|_| network::pods(paths, config)))),
+        (Check::NewPod, &|| if only.is_some() { new_pod(paths, enabled_k3s()?) } else { None }),
+        (Check::PodTraffic, &|| with_config(&|config| enabled_k3s().and_then(|_| network::pods(paths, config)))),
         (Check::Channel, &|| with_config(&|config| channel(paths, config))),
     ];
 
     let wanted = checks.into_iter().filter(|(check, _)| is_wanted(check));
-    results.0.extend(wanted.filter_map(|(check, run)| Some((check, run()?))));
+    results.0.extend(wanted.filter_map(|(check, run_check)| Some((check, run_check()?))));
     if let Some(only) = only
         && let Ok(config) = &config
-        && unit("k3s").is_some()
+        && enabled_k3s().is_some()
     {
         results.0.extend(workloads(paths, config, only));
     }

@@ -101,7 +101,8 @@ impl Addons {
 
     fn coredns(&self, view: &View, since_change: Duration) -> Option<Chore> {
         let deployment = self.unconfigured(COREDNS).filter(|it| is_from_manifest(&it.metadata))?;
-        let is_doubled = deployment.spec.replicas == 2 && is_ours(&deployment.metadata, |it| it.replicas.is_some());
+        let is_doubled =
+            deployment.spec.replicas == 2 && is_set_by_server(&deployment.metadata, |it| it.replicas.is_some());
         if !is_doubled {
             return can_double(deployment, view).then(|| requests::double_coredns(deployment));
         }
@@ -114,7 +115,8 @@ impl Addons {
 
     fn traefik(&self, view: &View, since_change: Duration) -> Option<Chore> {
         let chart = self.charts.iter().find(|it| it.metadata.name == TRAEFIK);
-        let is_bundled = chart.is_some_and(|it| is_from_manifest(&it.metadata) && !is_owners(&it.metadata, has_values));
+        let is_bundled =
+            chart.is_some_and(|it| is_from_manifest(&it.metadata) && !is_set_by_owner(&it.metadata, has_values));
         let policy = chart.map_or("", |it| &it.spec.failure_policy);
         let deployment = self.unconfigured(TRAEFIK);
         let Some(HelmObject { metadata: config, spec }) = self.config() else {
@@ -124,7 +126,7 @@ impl Addons {
             return None;
         };
 
-        if !is_ours(config, |it| it.values_content.is_some()) {
+        if !is_set_by_server(config, |it| it.values_content.is_some()) {
             return None;
         }
         // If the owner has added values, ours are removed. Helm would merge both, and two replicas cannot share a
@@ -137,7 +139,7 @@ impl Addons {
         // the policy of a HelmChartConfig overrides the chart's. After a failed upgrade, Helm would then uninstall
         // Traefik and its Service.
         let has_other_policy = !policy.is_empty() && spec.failure_policy != policy;
-        if is_bundled && has_other_policy && !is_owners(config, |it| it.failure_policy.is_some()) {
+        if is_bundled && has_other_policy && !is_set_by_owner(config, |it| it.failure_policy.is_some()) {
             return Some(requests::copy_failure_policy(config, policy));
         }
         if !is_bundled || has_one_host(deployment?, view) {
@@ -154,9 +156,10 @@ impl Addons {
     fn unconfigured(&self, name: &str) -> Option<&Deployment> {
         let deployment = self.deployments.iter().find(|it| it.metadata.name == name)?;
         let mut targets = self.autoscalers.iter().map(|it| &it.spec.scale_target_ref);
-        let is_configured = is_owners(&deployment.metadata, |it| it.replicas.is_some() || it.template.spec.is_some())
-            || targets.any(|target| target.kind == "Deployment" && target.name == name)
-            || template(deployment).has_data();
+        let is_configured =
+            is_set_by_owner(&deployment.metadata, |it| it.replicas.is_some() || it.template.spec.is_some())
+                || targets.any(|target| target.kind == "Deployment" && target.name == name)
+                || template(deployment).has_data();
         (!is_configured).then_some(deployment)
     }
 }
@@ -172,12 +175,12 @@ fn has_values(fields: &SpecFields) -> bool {
 }
 
 /// Whether a server has written one of the fields that `selects` looks for.
-fn is_ours(object: &Metadata, selects: impl Fn(&SpecFields) -> bool) -> bool {
+fn is_set_by_server(object: &Metadata, selects: impl Fn(&SpecFields) -> bool) -> bool {
     object.managed_fields.iter().any(|entry| entry.manager == FIELD_MANAGER && selects(&entry.fields.spec))
 }
 
 /// Whether the owner has written one of these fields. k3s writes as `deploy@NODE`, and its charts as `helm`.
-fn is_owners(object: &Metadata, selects: impl Fn(&SpecFields) -> bool) -> bool {
+fn is_set_by_owner(object: &Metadata, selects: impl Fn(&SpecFields) -> bool) -> bool {
     let is_builtin = |manager: &str| matches!(manager.split('@').next(), Some(FIELD_MANAGER | "deploy" | "helm"));
     object.managed_fields.iter().any(|entry| !is_builtin(&entry.manager) && selects(&entry.fields.spec))
 }

@@ -165,7 +165,7 @@ fn an_addon_that_the_owner_has_configured_or_replaced_stays_as_it_is() {
 }
 
 #[test]
-fn the_values_for_traefik_reach_no_configuration_of_the_owner() {
+fn our_values_for_traefik_are_removed_if_the_owner_adds_values_or_disables_it() {
     for manager in ["kubectl-client-side-apply", "deploy@a"] {
         let mut addons = doubled();
         write(&mut addons.configs[0].metadata, manager, &json!({"f:values": {}}));
@@ -178,7 +178,7 @@ fn the_values_for_traefik_reach_no_configuration_of_the_owner() {
 }
 
 #[test]
-fn the_failure_policy_of_the_chart_stays_in_force() {
+fn the_failure_policy_of_the_chart_is_copied_to_its_config() {
     let written = |addons: &mut Addons| {
         addons.charts[0].spec.failure_policy = "retry".to_owned();
         let chore = addons.chores(nodes("ab"), Vec::new(), &members("ab"), EVICTION_DELAY).pop()?;
@@ -215,15 +215,15 @@ fn replicas_on_one_node_are_separated_while_both_serve() {
 }
 
 #[test]
-fn the_looks_become_rare_until_a_member_comes() {
+fn the_interval_of_checks_grows_until_a_member_joins() {
     let mut schedule = Schedule::default();
     // The seconds at which a check is due, if the schedule is asked every 5 s.
-    let mut looks = |times: std::ops::Range<u64>, alive: &str| {
+    let mut due_times = |times: std::ops::Range<u64>, alive: &str| {
         let times = times.step_by(5).filter(|secs| schedule.due(Duration::from_secs(*secs), &members(alive)).is_some());
         Vec::from_iter(times)
     };
 
-    assert_eq!(looks(0..3000, "a")[..5], [15, 30, 45, 60, 80]);
-    assert_eq!(looks(3000..9000, "a").len(), 10);
-    assert_eq!(looks(9000..9035, "ab"), [9015, 9030]);
+    assert_eq!(due_times(0..3000, "a")[..5], [15, 30, 45, 60, 80]);
+    assert_eq!(due_times(3000..9000, "a").len(), 10);
+    assert_eq!(due_times(9000..9035, "ab"), [9015, 9030]);
 }

@@ -13,8 +13,9 @@ use crate::api::Request;
 /// Service, because other pods may need it while they stop.
 pub fn withdrawals(slices: &[EndpointSlice], node: &str) -> Vec<Request> {
     let ready = || slices.iter().flat_map(EndpointSlice::serving);
-    let elsewhere: BTreeSet<_> = ready().filter(|(_, it)| it.node_name != node).map(|(service, _)| service).collect();
-    let here = ready().filter(|(service, it)| it.node_name == node && elsewhere.contains(service));
+    let served_elsewhere: BTreeSet<_> =
+        ready().filter(|(_, it)| it.node_name != node).map(|(service, _)| service).collect();
+    let here = ready().filter(|(service, it)| it.node_name == node && served_elsewhere.contains(service));
     let targets = here.map(|(_, it)| &it.target_ref).filter(|target| target.kind == "Pod");
     let pods: BTreeSet<_> = targets.map(|target| (&target.namespace, &target.name)).collect();
     pods.into_iter().map(|(namespace, name)| mark_not_ready(namespace, name)).collect()

@@ -253,14 +253,14 @@ impl Drain {
 
     /// Begins the next round, if there is time for one.
     fn observe(&mut self, now: Duration, pause: Duration) -> Action {
-        self.extend(now);
+        self.postpone_deadline(now);
         if now + pause < self.deadline {
             return Action::Observe(pause);
         }
 
         // One failure does not count as an error of the API: the deadline may have cut the last request short.
-        let is_broken = self.last_success.is_none() || self.failures.len() > 1;
-        if !is_broken {
+        let api_works = self.last_success.is_some() && self.failures.len() <= 1;
+        if api_works {
             return Action::Finish(self.outcome(None));
         }
         let cause = self.failures.first().cloned().unwrap_or_else(|| "the time is over".to_owned());
@@ -377,7 +377,7 @@ impl Drain {
 
         let present = || self.tracked.values().filter(|tracked| !tracked.is_removed);
         let leaving = present().filter(|tracked| matches!(tracked.verdict, Verdict::Move | Verdict::Withdraw));
-        let mut removals: Vec<Removal> = leaving.map(|tracked| self.removal(now, tracked)).collect();
+        let mut removals: Vec<Removal> = leaving.map(|tracked| self.plan_removal(now, tracked)).collect();
         let is_empty = present().all(|tracked| matches!(tracked.verdict, Verdict::Stay(_)))
             && !self.residents().any(Pod::is_terminating);
 
@@ -390,7 +390,7 @@ impl Drain {
         }
 
         self.empty_since = is_empty.then_some(since);
-        self.extend(now);
+        self.postpone_deadline(now);
         match self.own() {
             _ if removals.is_empty() && is_settled => Action::Finish(self.outcome(None)),
             Some(own) if !removals.is_empty() && now < self.deadline => Action::Remove(Box::new(own.clone()), removals),
@@ -398,18 +398,18 @@ impl Drain {
         }
     }
 
-    fn removal(&self, now: Duration, tracked: &Tracked) -> Removal {
+    fn plan_removal(&self, now: Duration, tracked: &Tracked) -> Removal {
         let is_forced = self.purpose == Purpose::Shutdown && now >= self.within * 3 / 4 && tracked.refusal.is_some();
-        let removal = removal(&tracked.pod, if is_forced { Method::Delete } else { Method::Evict });
+        let method = if is_forced { Method::Delete } else { Method::Evict };
 
         let is_capped = self.purpose.awaits_grace_periods() && tracked.pod.grace_period() > MAX_GRACE_PERIOD;
-        Removal { grace_period: is_capped.then_some(MAX_GRACE_PERIOD), ..removal }
+        Removal { grace_period: is_capped.then_some(MAX_GRACE_PERIOD), ..removal(&tracked.pod, method) }
     }
 
     /// Postpones the deadline while a pod uses its grace period. If k3s stopped during that time, the pod would get its
     /// preStop hook and its signal a second time. A pod of a StatefulSet postpones the deadline from the start, because
     /// its replacement is created only after the API has seen the pod end.
-    fn extend(&mut self, now: Duration) {
+    fn postpone_deadline(&mut self, now: Duration) {
         let is_late = now + POLL_INTERVAL >= self.within;
         let is_awaited = |pod: &&Pod| is_late || pod.is_controlled_by("StatefulSet");
         if self.residents().filter(is_awaited).any(|pod| self.is_stopping(pod, now)) {

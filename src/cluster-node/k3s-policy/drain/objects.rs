@@ -423,7 +423,9 @@ impl Pod {
     /// `nodeName` that ties it to its node.
     pub(crate) fn is_replaceable(&self) -> bool {
         self.is_controlled_by("ReplicaSet")
-            && !(self.is_finished() || self.is_terminating() || self.names_its_node())
+            && !self.is_finished()
+            && !self.is_terminating()
+            && !self.names_its_node()
             && !self.has_data()
     }
 

@@ -52,7 +52,8 @@ pub(crate) fn admits(affinity: &NodeAffinity, node: &Node) -> bool {
 /// Whether `node` matches one term of a node affinity. A term without requirements matches no node. The only field that
 /// a term may name is the node's name.
 fn term_matches(term: &NodeTerm, node: &Node) -> bool {
-    !(term.match_expressions.is_empty() && term.match_fields.is_empty())
+    let has_requirements = !term.match_expressions.is_empty() || !term.match_fields.is_empty();
+    has_requirements
         && term.match_expressions.iter().all(|it| holds(it, node.metadata.labels.get(&it.key)))
         && term.match_fields.iter().all(|it| holds(it, Some(&node.metadata.name)))
 }
@@ -78,9 +79,9 @@ fn host_ports(pod: &Pod) -> impl Iterator<Item = (u16, &str)> {
 }
 
 fn has_capacity<'a>(pod: &Pod, node: &Node, neighbours: impl Iterator<Item = &'a Pod>) -> bool {
-    let taken: Vec<_> = neighbours.map(requests).collect();
+    let neighbour_requests: Vec<_> = neighbours.map(requests).collect();
     requests(pod).into_iter().filter(|(_, wanted)| *wanted > 0).all(|(resource, wanted)| {
-        let taken: u128 = taken.iter().filter_map(|other| other.get(resource)).sum();
+        let taken: u128 = neighbour_requests.iter().filter_map(|other| other.get(resource)).sum();
         taken + wanted <= node.status.allocatable.get(resource).map_or(0, |text| thousandths(text))
     })
 }
@@ -90,6 +91,7 @@ fn has_capacity<'a>(pod: &Pod, node: &Node, neighbours: impl Iterator<Item = &'a
 fn requests(pod: &Pod) -> BTreeMap<&str, u128> {
     let (sidecars, alone): (Vec<&Container>, Vec<&Container>) =
         pod.spec.init_containers.iter().partition(|container| container.restart_policy == "Always");
+    // A pod also takes one of the node's allocatable `pods`.
     let mut all = BTreeMap::from([("pods", 1000)]);
     for (resource, text) in pod.spec.containers.iter().chain(sidecars).flat_map(|it| &it.resources.requests) {
         *all.entry(resource.as_str()).or_default() += thousandths(text);

@@ -48,10 +48,10 @@ pub fn is_cordoned_by_drain(node: &Node, has_marker: bool) -> bool {
     // The annotation alone proves nothing, because it outlasts a `kubectl uncordon`. If the owner then cordons the node
     // again, the field `unschedulable` has another manager. `ancient-changes` is the manager under which the API merges
     // old entries.
-    let mut managers = node.metadata.managed_fields.iter().filter(|entry| entry.fields.spec.unschedulable.is_some());
-    let is_taken_over = managers.any(|entry| ![FIELD_MANAGER, "ancient-changes"].contains(&entry.manager.as_str()));
-    let by_itself = if Cordoner::Itself.has_marked(node) { !is_taken_over } else { has_marker };
-    node.spec.unschedulable && (by_itself || Cordoner::Coordinator.has_marked(node))
+    let mut writers = node.metadata.managed_fields.iter().filter(|entry| entry.fields.spec.unschedulable.is_some());
+    let is_taken_over = writers.any(|entry| ![FIELD_MANAGER, "ancient-changes"].contains(&entry.manager.as_str()));
+    let is_own_cordon = if Cordoner::Itself.has_marked(node) { !is_taken_over } else { has_marker };
+    node.spec.unschedulable && (is_own_cordon || Cordoner::Coordinator.has_marked(node))
 }
 
 pub(crate) fn node_path(name: &str) -> String {

@@ -77,9 +77,10 @@ fn lost_volume(volume: &Volume, leaving: &[&Node], staying: &[&Node], pods: &[Po
     let path = spec.host_path.as_ref().or(spec.local.as_ref()).map(|source| source.path.clone());
 
     // A hostPath volume need not name its node. Its data is where its pod runs.
-    let mut claims = pods.iter().flat_map(Pod::claims).map(|claim| format!("{}/{}", claim.namespace, claim.name));
-    let is_used = path.is_some() && claims.any(|used| Some(used) == claim);
-    let is_lost = is_used || (fits(leaving) && !fits(staying));
+    let mut claims_of_pods =
+        pods.iter().flat_map(Pod::claims).map(|claim| format!("{}/{}", claim.namespace, claim.name));
+    let is_used_by_leaving_pod = path.is_some() && claims_of_pods.any(|used| Some(used) == claim);
+    let is_lost = is_used_by_leaving_pod || (fits(leaving) && !fits(staying));
     is_lost.then(|| LocalVolume { name: metadata.name.clone(), claim, path })
 }
 

@@ -106,7 +106,7 @@ impl World {
 
     fn view(&self) -> View {
         let ready = |is: bool| json!([{"type": "Ready", "status": if is { "True" } else { "False" }}]);
-        let node = |(state, name): (&State, &str)| {
+        let to_api_node = |(state, name): (&State, &str)| {
             let status = json!({
                 "conditions": ready(*state != State::NotReady),
                 "addresses": [{"address": name}],
@@ -116,7 +116,7 @@ impl World {
             from_value(json!({"metadata": {"name": name, "labels": {"host": name}}, "spec": spec, "status": status}))
         };
 
-        let pod = |(uid, pod): (usize, &Pod)| {
+        let to_api_pod = |(uid, pod): (usize, &Pod)| {
             let kind = self.apps[pod.app].kind;
             let mut spec = match kind {
                 Kind::HostPath => json!({
@@ -157,8 +157,8 @@ impl World {
         };
         let nodes = || self.nodes.iter().zip(NAMES);
         View {
-            nodes: nodes().map(node).map(Result::unwrap).collect(),
-            pods: self.pods.iter().enumerate().filter(is_listed).map(pod).map(Result::unwrap).collect(),
+            nodes: nodes().map(to_api_node).map(Result::unwrap).collect(),
+            pods: self.pods.iter().enumerate().filter(is_listed).map(to_api_pod).map(Result::unwrap).collect(),
             has_all_pods: !self.hides_other_pods,
             away: nodes().filter(|(state, _)| **state == State::JustOff).map(|(_, name)| name.to_owned()).collect(),
         }
@@ -311,7 +311,7 @@ fn before_a_stop_the_drain_waits_for_a_pod_in_its_grace_period() {
 }
 
 #[test]
-fn nothing_else_prolongs_a_drain() {
+fn only_a_running_pod_in_its_grace_period_prolongs_a_drain() {
     // The second at which the drain ends. 42 is the last round within its 43 s.
     let end = |purpose, app: App, change: fn(&mut World)| {
         let mut world = World::new(&[State::Up], &[(app, &[0])]);
@@ -364,7 +364,7 @@ fn replicas_move_one_after_another_also_without_a_budget() {
 }
 
 #[test]
-fn a_replica_that_cannot_move_leaves_its_service() {
+fn a_replica_that_cannot_move_is_evicted_if_a_sibling_serves() {
     let outcome = World::new(&[State::Up], &[(app(Kind::LocalClaim), &[0, 1])]).drain(Purpose::Shutdown);
     assert_eq!(fates(&outcome), [Fate::Waiting]);
 }
@@ -493,7 +493,9 @@ fn random_drains_keep_their_promises() {
             // With time, a working API and another node, only a budget keeps a plain pod here.
             let App { kind, min_available, .. } = world.apps[pod.app];
             let is_easy = within > 3 && world.outage.is_empty() && world.nodes.contains(&State::Up);
-            assert!(!is_easy || kind != Kind::Plain || min_available > 0, "{context}");
+            if is_easy && kind == Kind::Plain {
+                assert!(min_available > 0, "{context}");
+            }
         }
 
         moved += usize::from(fates(&outcome).contains(&Fate::Moved));

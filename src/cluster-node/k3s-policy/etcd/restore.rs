@@ -22,6 +22,10 @@ pub const TAG: &str = "etcd";
 /// The number of resets that may fail before the old data is put back.
 const MAX_FAILURES: u8 = 2;
 
+/// The number of random bits at the low end of an [`Epoch`].
+const RANDOM_BITS: u32 = 12;
+const RANDOM_MASK: u16 = (1 << RANDOM_BITS) - 1;
+
 /// Orders restores: the later one wins. The upper bits are the Unix time in seconds, and the lowest 12 bits are random.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 pub struct Epoch(u64);
@@ -29,8 +33,8 @@ pub struct Epoch(u64);
 impl Epoch {
     /// The epoch of a new restore. It follows all `known` ones even if the clock is behind.
     pub fn new(unix_secs: u64, random: u16, known: impl Iterator<Item = Epoch>) -> Epoch {
-        let secs = known.map(|epoch| (epoch.0 >> 12) + 1).fold(unix_secs, u64::max);
-        Epoch(secs << 12 | u64::from(random & 0xfff))
+        let secs = known.map(|epoch| (epoch.0 >> RANDOM_BITS) + 1).fold(unix_secs, u64::max);
+        Epoch((secs << RANDOM_BITS) | u64::from(random & RANDOM_MASK))
     }
 }
 
@@ -472,14 +476,14 @@ mod tests {
 
     #[test]
     fn a_restore_of_another_cluster_is_not_followed() {
-        let step = |before, after, cluster| View { cluster, ..view(&[Some(Mark { before, after, ..done(5) })]) };
-        let foreign = step(OTHER, OTHER, OURS);
+        let view_of = |before, after, cluster| View { cluster, ..view(&[Some(Mark { before, after, ..done(5) })]) };
+        let foreign = view_of(OTHER, OTHER, OURS);
         assert_eq!((foreign.step(), foreign.interruption()), (Step::Start, None));
         assert!(foreign.warning().is_some_and(|text| text.starts_with("node1 has restored another")));
 
         // These restores are followed: our rebuilt cluster gets a snapshot of another one, a server with a new disk
         // gets our cluster's snapshot, and this server has no data.
-        for own in [step(OURS, OTHER, OURS), step(None, OURS, OURS), step(OTHER, OTHER, None)] {
+        for own in [view_of(OURS, OTHER, OURS), view_of(None, OURS, OURS), view_of(OTHER, OTHER, None)] {
             assert_eq!(own.step(), Step::Await(Epoch(5)));
         }
     }
@@ -516,7 +520,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_list_from_etcd_itself_is_evidence() {
+    fn a_member_list_that_k3s_made_up_is_refused() {
         let made_up = r#"{"members":[{"name":"node1-aa","peerURLs":["https://10.42.0.1:2380"]}]}"#;
         for text in [made_up, r#"{"members":[]}"#, "{}", "starting"] {
             assert_eq!(Members::parse(text), None, "{text}");

@@ -25,7 +25,7 @@ impl Extent {
     pub fn end(&mut self, bytes: &[u8]) -> Result<Option<usize>, Malformed> {
         while self.due > 0 {
             let Some(rest) = bytes.get(self.at..) else { return Ok(None) };
-            let Some((head, length)) = head(rest)? else { return Ok(None) };
+            let Some((head, head_length)) = head(rest)? else { return Ok(None) };
             // What follows the head: a number of nested values, or a number of raw bytes.
             let (values, body) = match head {
                 Head::Nil | Head::Bool(_) | Head::Uint(_) | Head::Int(_) | Head::Float(_) => (0, 0),
@@ -34,9 +34,9 @@ impl Extent {
                 Head::Map(count) => (u64::from(count) * 2, 0),
             };
             self.due = (self.due - 1).saturating_add(values);
-            self.at = self.at.saturating_add(length).saturating_add(body as usize);
+            self.at = self.at.saturating_add(head_length).saturating_add(body as usize);
         }
-        Ok(Some(self.at).filter(|end| *end <= bytes.len()))
+        Ok((self.at <= bytes.len()).then_some(self.at))
     }
 
     /// The minimum length of the value: each announced item that is still missing has at least one byte.

@@ -262,7 +262,7 @@ mod tests {
     }
     record!(Thing { "Zeta" => zeta, "Alpha" => alpha, "Data" => data });
 
-    fn round<T: super::Pack + Unpack + PartialEq + std::fmt::Debug>(value: T, hex: &str) {
+    fn assert_round_trip<T: super::Pack + Unpack + PartialEq + std::fmt::Debug>(value: T, hex: &str) {
         let bytes = gossiped(&value);
         assert_eq!(bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>(), hex);
         assert_eq!(read::<T>(&bytes), Ok(value));
@@ -270,29 +270,29 @@ mod tests {
 
     #[test]
     fn numbers_take_their_smallest_form() {
-        round(0_u64, "00");
-        round(127_u64, "7f");
-        round(128_u64, "cc80");
-        round(255_u8, "ccff");
-        round(256_u64, "cd0100");
-        round(65_536_u32, "ce00010000");
-        round(1_u64 << 32, "cf0000000100000000");
+        assert_round_trip(0_u64, "00");
+        assert_round_trip(127_u64, "7f");
+        assert_round_trip(128_u64, "cc80");
+        assert_round_trip(255_u8, "ccff");
+        assert_round_trip(256_u64, "cd0100");
+        assert_round_trip(65_536_u32, "ce00010000");
+        assert_round_trip(1_u64 << 32, "cf0000000100000000");
 
-        round(5_i64, "05");
-        round(-1_i64, "ff");
-        round(-32_i64, "e0");
-        round(-33_i64, "d0df");
-        round(-129_i64, "d1ff7f");
-        round(-32_769_i64, "d2ffff7fff");
-        round(i64::MIN, "d38000000000000000");
+        assert_round_trip(5_i64, "05");
+        assert_round_trip(-1_i64, "ff");
+        assert_round_trip(-32_i64, "e0");
+        assert_round_trip(-33_i64, "d0df");
+        assert_round_trip(-129_i64, "d1ff7f");
+        assert_round_trip(-32_769_i64, "d2ffff7fff");
+        assert_round_trip(i64::MIN, "d38000000000000000");
 
-        round(true, "c3");
-        round(1.5, "cb3ff8000000000000");
-        round(Duration::from_secs(2), "ce77359400");
+        assert_round_trip(true, "c3");
+        assert_round_trip(1.5, "cb3ff8000000000000");
+        assert_round_trip(Duration::from_secs(2), "ce77359400");
     }
 
     #[test]
-    fn lengths_take_their_smallest_form_and_each_flavour_its_own() {
+    fn lengths_take_the_smallest_form_of_each_flavour() {
         // The expected heads in hex: for gossip, for a text in the RPC, and for bytes in the RPC.
         for (length, gossip, text, bytes) in [
             (1, "a1", "a1", "c401"),
@@ -315,9 +315,9 @@ mod tests {
             }
         }
 
-        round(vec![Name::default(); 15], &format!("9f{}", "a0".repeat(15)));
-        round(vec![Name::default(); 16], &format!("dc0010{}", "a0".repeat(16)));
-        round(Vec::<u8>::new(), "c0");
+        assert_round_trip(vec![Name::default(); 15], &format!("9f{}", "a0".repeat(15)));
+        assert_round_trip(vec![Name::default(); 16], &format!("dc0010{}", "a0".repeat(16)));
+        assert_round_trip(Vec::<u8>::new(), "c0");
     }
 
     #[test]
@@ -327,16 +327,16 @@ mod tests {
         assert_eq!(bytes, b"\x83\xa5Alpha\xa1a\xa4Data\xa1\x01\xa4Zeta\x07");
         assert_eq!(read(&bytes), Ok(thing));
 
-        let whole = |bytes: &[u8]| read::<Thing>(bytes).unwrap();
+        let decode = |bytes: &[u8]| read::<Thing>(bytes).unwrap();
         // The decoder accepts any order, unknown fields, nil fields and other encodings of a value. Instead of the map
         // it accepts an array or nil.
-        assert_eq!(whole(b"\x83\xa4Zeta\xcd\x00\x07\xa3New\x92\x01\x81\xa1x\xc0\xa5Alpha\xc0").zeta, 7);
-        assert_eq!(whole(b"\x81\xa4Data\xc4\x02ab").data, b"ab");
-        assert_eq!(whole(b"\x81\xa4Data\xd9\x02ab").data, b"ab");
-        assert_eq!(whole(b"\x81\xa4Data\x92\x61\xcc\xff").data, b"a\xff");
-        assert_eq!(whole(b"\x94\x07\xa1a\xa1\x01\xc3"), Thing { zeta: 7, alpha: Name::from("a"), data: vec![1] });
-        assert_eq!(whole(b"\xc0"), Thing::default());
-        assert_eq!(whole(b"\x80"), Thing::default());
+        assert_eq!(decode(b"\x83\xa4Zeta\xcd\x00\x07\xa3New\x92\x01\x81\xa1x\xc0\xa5Alpha\xc0").zeta, 7);
+        assert_eq!(decode(b"\x81\xa4Data\xc4\x02ab").data, b"ab");
+        assert_eq!(decode(b"\x81\xa4Data\xd9\x02ab").data, b"ab");
+        assert_eq!(decode(b"\x81\xa4Data\x92\x61\xcc\xff").data, b"a\xff");
+        assert_eq!(decode(b"\x94\x07\xa1a\xa1\x01\xc3"), Thing { zeta: 7, alpha: Name::from("a"), data: vec![1] });
+        assert_eq!(decode(b"\xc0"), Thing::default());
+        assert_eq!(decode(b"\x80"), Thing::default());
 
         for broken in
             [&b"\x81\xa4Zeta\xff"[..], b"\x81\xa4Zeta\xa1x", b"\x81\xa4Zeta\xcf\0\0\0\x01\0\0\0\0", b"\x81\x01\x01"]

@@ -61,9 +61,9 @@ impl Writer {
         match number {
             0..=0x7f => self.out.push(number as u8),
             0x80..=0xff => self.put(&[0xcc, number as u8]),
-            0x100..=0xffff => self.headed(0xcd, &(number as u16).to_be_bytes()),
-            0x1_0000..=0xffff_ffff => self.headed(0xce, &(number as u32).to_be_bytes()),
-            _ => self.headed(0xcf, &number.to_be_bytes()),
+            0x100..=0xffff => self.put_marked(0xcd, &(number as u16).to_be_bytes()),
+            0x1_0000..=0xffff_ffff => self.put_marked(0xce, &(number as u32).to_be_bytes()),
+            _ => self.put_marked(0xcf, &number.to_be_bytes()),
         }
     }
 
@@ -71,22 +71,22 @@ impl Writer {
         match number {
             0.. => self.uint(number as u64),
             -0x20..=-1 => self.out.push(number as i8 as u8),
-            -0x80..=-0x21 => self.headed(0xd0, &(number as i8).to_be_bytes()),
-            -0x8000..=-0x81 => self.headed(0xd1, &(number as i16).to_be_bytes()),
-            -0x8000_0000..=-0x8001 => self.headed(0xd2, &(number as i32).to_be_bytes()),
-            _ => self.headed(0xd3, &number.to_be_bytes()),
+            -0x80..=-0x21 => self.put_marked(0xd0, &(number as i8).to_be_bytes()),
+            -0x8000..=-0x81 => self.put_marked(0xd1, &(number as i16).to_be_bytes()),
+            -0x8000_0000..=-0x8001 => self.put_marked(0xd2, &(number as i32).to_be_bytes()),
+            _ => self.put_marked(0xd3, &number.to_be_bytes()),
         }
     }
 
     pub fn float(&mut self, number: f64) {
-        self.headed(0xcb, &number.to_be_bytes());
+        self.put_marked(0xcb, &number.to_be_bytes());
     }
 
     pub fn text(&mut self, text: &[u8]) {
         match (text.len(), self.flavour) {
             (length @ 0..32, _) => self.out.push(0xa0 | length as u8),
             (length @ 32..0x100, Flavour::Rpc) => self.put(&[0xd9, length as u8]),
-            (length, _) => self.length(length, 0xda, 0xdb),
+            (length, _) => self.put_length(length, 0xda, 0xdb),
         }
         self.put(text);
     }
@@ -96,7 +96,7 @@ impl Writer {
         match (bytes.len(), self.flavour) {
             (_, Flavour::Gossip) => return self.text(bytes),
             (length @ 0..0x100, Flavour::Rpc) => self.put(&[0xc4, length as u8]),
-            (length, Flavour::Rpc) => self.length(length, 0xc5, 0xc6),
+            (length, Flavour::Rpc) => self.put_length(length, 0xc5, 0xc6),
         }
         self.put(bytes);
     }
@@ -105,7 +105,7 @@ impl Writer {
     pub fn array(&mut self, count: usize) {
         match count {
             0..16 => self.out.push(0x90 | count as u8),
-            _ => self.length(count, 0xdc, 0xdd),
+            _ => self.put_length(count, 0xdc, 0xdd),
         }
     }
 
@@ -113,7 +113,7 @@ impl Writer {
     pub fn map(&mut self, count: usize) {
         match count {
             0..16 => self.out.push(0x80 | count as u8),
-            _ => self.length(count, 0xde, 0xdf),
+            _ => self.put_length(count, 0xde, 0xdf),
         }
     }
 
@@ -128,16 +128,16 @@ impl Writer {
     }
 
     /// Writes a type byte, and the bytes that belong to it.
-    fn headed(&mut self, head: u8, bytes: &[u8]) {
-        self.out.push(head);
+    fn put_marked(&mut self, marker: u8, bytes: &[u8]) {
+        self.out.push(marker);
         self.put(bytes);
     }
 
     /// Writes a type byte and a length: `short` with 16 bits, or `long` with 32 bits. No message is as long as 4 GiB.
-    fn length(&mut self, length: usize, short: u8, long: u8) {
+    fn put_length(&mut self, length: usize, short: u8, long: u8) {
         match u16::try_from(length) {
-            Ok(length) => self.headed(short, &length.to_be_bytes()),
-            Err(_) => self.headed(long, &(length as u32).to_be_bytes()),
+            Ok(length) => self.put_marked(short, &length.to_be_bytes()),
+            Err(_) => self.put_marked(long, &(length as u32).to_be_bytes()),
         }
     }
 }

@@ -146,7 +146,7 @@ mod tests {
     use crate::Name;
     use crate::wire::message::Addr;
 
-    fn back(message: &SerfMessage) -> SerfMessage {
+    fn round_trip(message: &SerfMessage) -> SerfMessage {
         SerfMessage::decode(&message.encode()).unwrap()
     }
 
@@ -158,9 +158,10 @@ mod tests {
             SerfMessage::State(UserState { ltime: 3, events, left: vec![Name::from("l")], ..UserState::default() })
         };
 
+        // Each empty slot is a nil (0xc0). The index of a slot is its Lamport time modulo 512.
         assert_eq!(state(&[]).encode().iter().filter(|byte| **byte == 0xc0).count(), 512);
-        assert_eq!(back(&state(&[511, 512, 700])), state(&[512, 700, 511]));
-        assert_eq!(back(&state(&[1, 513])), state(&[513]));
+        assert_eq!(round_trip(&state(&[511, 512, 700])), state(&[512, 700, 511]));
+        assert_eq!(round_trip(&state(&[1, 513])), state(&[513]));
 
         // Nodes whose rings have another size, or are empty.
         let SerfMessage::State(read) = SerfMessage::decode(b"\x02\x81\xa6Events\x93\xc0\x80\xc0").unwrap() else {
@@ -181,7 +182,7 @@ mod tests {
         ]);
         let query = SerfMessage::Query(Query { filters, timeout: Duration::from_secs(2), ..Query::default() });
 
-        assert_eq!(back(&query), query);
+        assert_eq!(round_trip(&query), query);
         let negative = SerfMessage::decode(b"\x04\x81\xa7Timeout\xff").unwrap();
         assert_eq!(negative, SerfMessage::Query(Query::default()));
     }
@@ -197,7 +198,7 @@ mod tests {
 
         assert!(!format!("{request:?} {response:?}").contains("secret"));
         for message in [SerfMessage::KeyRequest(request), SerfMessage::KeyResponse(response)] {
-            assert_eq!(back(&message), message);
+            assert_eq!(round_trip(&message), message);
         }
 
         assert_eq!(SerfMessage::KeyRequest(KeyRequest::default()).encode(), b"\x07\x81\xa3Key\xa0");
@@ -217,7 +218,7 @@ mod tests {
         };
 
         let message = SerfMessage::Relay(relay.clone());
-        assert_eq!(back(&message), message);
+        assert_eq!(round_trip(&message), message);
 
         let empty = SerfMessage::Relay(Relay { message: Vec::new(), ..relay });
         assert!(SerfMessage::decode(&empty.encode()).is_err());

@@ -73,14 +73,17 @@ impl Body {
                         kind::PING => return read(value).map(|ping| Some(Content::Ping(ping))),
                         kind::ACK => return read(value).map(|ack| Some(Content::Ack(ack))),
                         kind::ERROR => return read(value).map(|Failure { error }| Some(Content::Error(error))),
-                        kind::USER => self.expected = Expected::User(kind, length(read::<UserHeader>(value)?.length)?),
+                        kind::USER => {
+                            let header: UserHeader = read(value)?;
+                            self.expected = Expected::User(kind, checked_length(header.length)?);
+                        }
                         kind::PUSH_PULL => {
                             let header: Header = read(value)?;
                             if header.nodes as usize > MAX_NODES {
                                 return Err(Malformed("more nodes than a cluster has"));
                             }
                             self.state.join = header.join;
-                            self.expected = Expected::Nodes(header.nodes, length(header.user)?);
+                            self.expected = Expected::Nodes(header.nodes, checked_length(header.user)?);
                         }
                         _ => return Err(Malformed("a type of message that streams do not have")),
                     }
@@ -93,8 +96,12 @@ impl Body {
                 }
                 Expected::User(kind, 0) => {
                     let state = std::mem::take(&mut self.state);
-                    let user = kind == kind::USER;
-                    return Ok(Some(if user { Content::User(state.user) } else { Content::PushPull(state) }));
+                    let is_user_message = kind == kind::USER;
+                    return Ok(Some(if is_user_message {
+                        Content::User(state.user)
+                    } else {
+                        Content::PushPull(state)
+                    }));
                 }
                 Expected::User(kind, count) => {
                     let bytes = self.bytes.raw(count);
@@ -110,7 +117,7 @@ impl Body {
 }
 
 /// Validates the announced length of the delegate's part, and returns it.
-fn length(announced: u32) -> Result<usize, Malformed> {
+fn checked_length(announced: u32) -> Result<usize, Malformed> {
     let length = usize::try_from(announced).ok().filter(|length| *length <= MAX_ENCRYPTED_BYTES);
     length.ok_or(Malformed("a state that is too long"))
 }

@@ -127,7 +127,7 @@ impl<T> Incoming<T> {
                     let Some(kind) = self.buffer.first() else { return Ok(None) };
                     self.expected = match (*kind, layers.keyring) {
                         // A label starts a direct request, which is valid only where a request is expected.
-                        (kind::LABEL, _) if (self.convert)(Content::Direct(Vec::new())).is_some() => Expected::Direct,
+                        (kind::LABEL, _) if self.accepts_direct() => Expected::Direct,
                         (kind::LABEL, _) => return Err(Refusal::Label),
                         (kind::ENCRYPT, Some(_)) => Expected::Sealed,
                         (kind::ENCRYPT, None) => return Err(Refusal::Encrypted),
@@ -139,7 +139,7 @@ impl<T> Incoming<T> {
                 Expected::Sealed => {
                     let Some((inside, seal)) = opened(&mut self.buffer, layers)? else { return Ok(None) };
                     self.seal = Some(seal);
-                    return self.whole(&inside).map(Some);
+                    return self.decode_complete(&inside).map(Some);
                 }
                 Expected::Compressed(extent) => {
                     let frame = self.buffer.get(1..).unwrap_or_default();
@@ -151,7 +151,7 @@ impl<T> Incoming<T> {
                         return Ok(None);
                     }
                     let all = std::mem::take(&mut self.buffer);
-                    return self.whole(&all).map(Some);
+                    return self.decode_complete(&all).map(Some);
                 }
                 Expected::Direct => {
                     return Ok(direct_payload(&self.buffer)?.map(|payload| Content::Direct(payload.into())));
@@ -161,14 +161,21 @@ impl<T> Incoming<T> {
         }
     }
 
+    /// Whether a `T` can be a direct request.
+    fn accepts_direct(&self) -> bool {
+        (self.convert)(Content::Direct(Vec::new())).is_some()
+    }
+
     /// Decodes a complete message.
-    fn whole(&mut self, bytes: &[u8]) -> Result<Content, Refusal> {
+    fn decode_complete(&mut self, bytes: &[u8]) -> Result<Content, Refusal> {
         self.expected = Expected::Body;
         let [kind::COMPRESS, frame @ ..] = bytes else {
-            let mut pieces = bytes.chunks(CHUNK_BYTES).map(|piece| self.body.feed(piece));
-            // Feed the pieces until one completes the message or fails.
-            let content = pieces.find_map(Result::transpose).transpose()?;
-            return Ok(content.ok_or(TRUNCATED)?);
+            for piece in bytes.chunks(CHUNK_BYTES) {
+                if let Some(content) = self.body.feed(piece)? {
+                    return Ok(content);
+                }
+            }
+            return Err(TRUNCATED.into());
         };
         let compressed = lzw::body(frame)?;
         let max_bytes = MAX_STREAM_BYTES.min(EXPANSION_SLACK_BYTES + compressed.len() * MAX_EXPANSION_RATIO);
@@ -215,7 +222,7 @@ mod tests {
     use crate::wire::crypt::{Key, Keyring};
     use crate::wire::envelope::{Layers, Refusal};
     use crate::wire::lzw;
-    use crate::wire::message::{Ack, Addr, Ping, VSN};
+    use crate::wire::message::{Ack, Addr, Ping, VSN, kind};
     use crate::wire::msgpack::Malformed;
     use crate::wire::push_pull::{NodeState, PushPull, State};
     use crate::wire::stream::{Reply, Request};
@@ -264,7 +271,11 @@ mod tests {
     fn a_request_survives_a_round_trip_in_any_chunks() {
         let ring = ring(1);
         for bits in 0..4 {
-            let layers = Layers { keyring: (bits & 1 != 0).then_some(&ring), compress: bits & 2 != 0 };
+            // Each bit turns one layer on.
+            let is_encrypted = bits & 1 != 0;
+            let compress = bits & 2 != 0;
+            let layers = Layers { keyring: is_encrypted.then_some(&ring), compress };
+
             for request in requests() {
                 let stream = request.encode(&layers, &mut SplitMix64(bits));
                 for size in [1, 2, 3, 7, 1000, stream.len()] {
@@ -293,14 +304,15 @@ mod tests {
     }
 
     #[test]
-    fn each_side_takes_what_belongs_to_it() {
+    fn a_message_of_an_unexpected_type_is_refused() {
         let wrong = Err(Refusal::Malformed(Malformed("a type of message that does not belong here")));
         let ack = Reply::Ack(Ack::default()).encode(&PLAIN, &mut SplitMix64(1));
         assert_eq!(Incoming::<Request>::new().feed(&ack, &PLAIN), wrong);
 
-        for kind in 0..=255 {
-            if ![0, 6, 8, 9, 10, 244].contains(&kind) {
-                assert_eq!(Incoming::<Request>::new().feed(&[kind], &PLAIN), wrong);
+        let valid = [kind::PING, kind::PUSH_PULL, kind::USER, kind::COMPRESS, kind::ENCRYPT, kind::LABEL];
+        for byte in 0..=255 {
+            if !valid.contains(&byte) {
+                assert_eq!(Incoming::<Request>::new().feed(&[byte], &PLAIN), wrong);
             }
         }
 
