@@ -33,10 +33,13 @@ pub fn results(units: &[UnitStatus], findings: &Findings, own: &OwnUnits) -> Res
         let may_be_absent =
             if is_needed { unit.state == Skipped && may_skip(name, own) } else { unused.contains(name) };
 
+        if stopped.contains(name) || is_postponed || may_be_absent {
+            continue;
+        }
+
         let result = match unit.schedule {
-            _ if stopped.contains(name) || is_postponed || may_be_absent => continue,
             // A unit without a schedule must run. A job must only have all its requirements.
-            None => result(unit, findings),
+            None => check_running(unit, findings),
             Some(_) if !own.has(name) || requirements(unit).any(|other| stopped.contains(other)) => continue,
             Some(_) => match requirements(unit).find(|other| unused.contains(other)) {
                 Some(requirement) => Err(blocked(name, requirement)),
@@ -86,7 +89,7 @@ fn may_skip(name: &str, own: &OwnUnits) -> bool {
 }
 
 #[expect(clippy::result_large_err, reason = "a result is stored in a map, and not passed up through calls")]
-fn result(unit: &UnitStatus, findings: &Findings) -> Result<(), Finding> {
+fn check_running(unit: &UnitStatus, findings: &Findings) -> Result<(), Finding> {
     let name = &unit.name;
     if let Some(finding) = findings.iter().find(|it| it.kind == Kind::Unit && it.key == *name) {
         return Err(finding.clone());
@@ -132,9 +135,12 @@ fn requirements(unit: &UnitStatus) -> impl Iterator<Item = &str> {
 /// Whether `unit` is waiting because of `blocker`. A blocker that is off or skipped holds back only the units that
 /// require it.
 fn waits_for(unit: &UnitStatus, blocker: &UnitStatus) -> bool {
+    if unit.state != Waiting {
+        return false;
+    }
+
     let mut all = requirements(unit).chain(unit.wants.iter().map(String::as_str));
     match blocker.state {
-        _ if unit.state != Waiting => false,
         Up | Done => false,
         Off | Skipped => requirements(unit).any(|name| name == blocker.name),
         _ => all.any(|name| name.trim_end_matches('?') == blocker.name),
@@ -182,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn the_owners_act_excuses_a_unit_and_what_waits_for_it() {
+    fn a_unit_that_the_owner_has_stopped_or_edited_is_excused_with_its_dependents() {
         let web = || waiting("web", "storage");
         let none = [""; 0];
 

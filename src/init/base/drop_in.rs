@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn files_of_other_programs_are_not_passed_over_in_silence() {
+    fn a_file_with_the_extension_of_another_format_is_reported_as_misnamed() {
         for (name, right) in [("10-web.conf", "10-web.toml"), ("web.yml", "web.toml"), ("web.service", "web.toml")] {
             assert_eq!(DropIn::of_table(name), DropIn::Misnamed(right.to_owned()), "{name}");
         }

@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_person_writes() {
+    fn durations_are_parsed_and_invalid_ones_are_refused() {
         assert_eq!(parse("250ms"), Some(Duration::from_millis(250)));
         assert_eq!(parse("10s"), Some(Duration::from_secs(10)));
         assert_eq!(parse("5m"), Some(Duration::from_secs(300)));
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_person_reads() {
+    fn durations_are_formatted_with_at_most_two_units() {
         let shown = |millis| short(Duration::from_millis(millis));
         assert_eq!(shown(0), "0ms");
         assert_eq!(shown(250), "250ms");

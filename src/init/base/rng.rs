@@ -67,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn every_number_comes_up_and_none_beyond() {
+    fn below_and_fraction_stay_in_range_and_below_reaches_every_number() {
         let mut rng = SplitMix64(1);
         let mut seen = [0; 7];
         (0..700).for_each(|_| seen[rng.below(7)] += 1);

@@ -95,7 +95,7 @@ fn offset(text: &str, sign: char) -> Option<i32> {
         return Some(0);
     }
     let digits = text.strip_prefix(sign)?;
-    number(digits).filter(|_| digits.len() <= 2)
+    if digits.len() <= 2 { number(digits) } else { None }
 }
 
 /// A signal number of Linux. Real-time signals begin with `SIGRTMIN` = 34, as in libc.

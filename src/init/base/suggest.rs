@@ -21,7 +21,8 @@ pub fn nearest<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) ->
             let is_prefix = word.len() >= MIN_PREFIX_CHARS && other.starts_with(&word);
             // A candidate that begins with `word` ranks first, then the one with the fewest edits.
             let rank = (!is_prefix, edits);
-            (is_prefix || edits <= max_edits && edits < other.len()).then_some((rank, candidate))
+            let is_near = edits <= max_edits && edits < other.len();
+            (is_prefix || is_near).then_some((rank, candidate))
         })
         .min_by_key(|(rank, _)| *rank)
         .map(|(_, candidate)| candidate)
@@ -94,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_is_near() {
+    fn only_a_close_match_or_a_longer_name_is_suggested() {
         let names = ["exec", "env", "stop", "stop-timeout", "stop-signal"];
         assert_eq!(nearest("exce", names), Some("exec"));
         assert_eq!(nearest("stop_timeout", names), Some("stop-timeout"));

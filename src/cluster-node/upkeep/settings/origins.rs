@@ -18,6 +18,7 @@ pub fn rows(own: &[u8], layer: Option<&Layer>, variable: impl Fn(&str) -> Option
     drop(file.apply_environment(variable));
 
     let shared = layer.map(|layer| layer.file.as_bytes()).unwrap_or_default();
+    // The first of these that has a key is its source.
     let sources = [
         ("node.yaml", chosen_values(own)),
         ("cluster.yaml", written_values(shared)),
@@ -26,10 +27,10 @@ pub fn rows(own: &[u8], layer: Option<&Layer>, variable: impl Fn(&str) -> Option
 
     let mut rows = Vec::new();
     for (key, value) in values(&file) {
-        let source = match sources.iter().find(|(_, keys)| keys.contains_key(plain(&key))) {
-            _ if without_environment.get(&key) != Some(&value) => "environment",
-            Some((name, _)) => *name,
-            None => "default",
+        let source = if without_environment.get(&key) == Some(&value) {
+            sources.iter().find(|(_, keys)| keys.contains_key(plain(&key))).map_or("default", |(name, _)| *name)
+        } else {
+            "environment"
         };
         rows.push([printable(as_written(&key)), source.to_owned(), printable(&shown(&key, &value))]);
     }

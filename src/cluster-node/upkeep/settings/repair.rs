@@ -74,9 +74,9 @@ pub fn leaked_key(config: &Config, membership: &Stored) -> Option<Finding> {
     let former = keys.filter(|key| *key != membership.key && membership.has_had(key));
     let names: BTreeSet<&str> = former.flat_map(|key| ledger.exposed_to(key.id())).collect();
 
+    let first = names.first()?;
     let others = if names.len() > 1 { " and others" } else { "" };
-    let text =
-        format!("this machine accepts a repair stick with a key that the expelled {}{others} knew", names.first()?);
+    let text = format!("this machine accepts a repair stick with a key that the expelled {first}{others} knew");
     let also = if config.discovery.encrypt_key.is_some() { ", and remove encrypt_key" } else { "" };
     let remedy = format!("with 'node-agent config edit', set the auth_key that 'node-agent invite' prints{also}");
     Some(Finding::note(Kind::LeakedSecret, "repair", text, remedy))

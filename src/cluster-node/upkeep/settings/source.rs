@@ -98,8 +98,9 @@ pub fn choose<'a>(own: Result<&'a [u8], &str>, last_good: Option<&'a [u8]>, has_
             let file = NodeYaml::parse(content);
             // If the file has a mistake and lacks a section that the last good file has, an unknown key may be that
             // section misspelt.
-            let is_misnamed = !file.mistakes.is_empty() && last_good.is_some_and(|last| lacks_section(content, last));
-            let is_valid = !is_misnamed && !file.mistakes.iter().any(Mistake::invalidates);
+            let has_misspelt_section =
+                !file.mistakes.is_empty() && last_good.is_some_and(|last| lacks_section(content, last));
+            let is_valid = !has_misspelt_section && !file.mistakes.iter().any(Mistake::invalidates);
             let lacks_key = !has_key_variable && file.missing_key().is_some();
             match (is_valid, lacks_key) {
                 (true, false) => return Choice { content, problem: None },
@@ -175,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn a_revocation_that_is_not_in_force_is_named() {
+    fn the_finding_names_the_revoked_access_that_the_last_good_file_still_grants() {
         let login = format!("login: {{ssh_authorized_keys: {SSH_KEY}}}");
         let text = |own: &[u8]| choose(Ok(own), Some(&file(&login)), false).problem.unwrap().to_string();
         assert!(text(&file("rols:")).contains("is used, with its former logins, until"));

@@ -117,7 +117,7 @@ mod tests {
     use kit::node_yaml::{OTHER_KEY, file};
 
     #[test]
-    fn only_the_word_of_the_key_changes_in_any_encoding() {
+    fn only_the_value_of_install_is_replaced_in_any_encoding() {
         for text in [
             "# write erase\r\nbackup: {password: erase}\r\ninstall: WORD # erase, küche\r\n#install: erase",
             "\u{feff}install: 'WORD'\n",
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn a_word_that_is_not_spelt_out_stops_erasing_too() {
+    fn erase_is_also_replaced_if_it_is_an_alias_or_has_an_escape() {
         for text in ["discovery: {node_name: &word erase}\ninstall: *word", "gpu: true\ninstall: \"er\\x61se\""] {
             let edited = without_erase(text.as_bytes()).unwrap().unwrap();
             assert_eq!(NodeYaml::parse(&edited).config.install, Some(Permission::IfEmpty), "{text}");

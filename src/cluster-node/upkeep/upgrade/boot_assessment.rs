@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn a_note_of_another_version_is_read() {
+    fn a_baseline_with_unknown_or_missing_fields_is_parsed() {
         let read = |text: &str| serde_json::from_str::<Baseline>(text).unwrap();
         assert_eq!(
             read(r#"{"version": "1", "more": []}"#),

@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn the_running_and_the_last_good_system_stay() {
+    fn the_running_and_the_newest_good_image_are_retained() {
         let all = of(&["1", "2", "3+1-2", "4+0-3"]);
         let kept = |running: &str| -> Vec<String> {
             let kept = all.iter().filter(|entry| is_retained(&all, &version(running), &entry.version));
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn a_system_is_on_trial_until_it_has_an_entry_without_a_count() {
+    fn an_image_is_on_trial_until_it_has_an_entry_without_a_boot_counter() {
         let all = of(&["1", "2+2-1", "3+0-3", "4+0-3", "4", "5+3"]);
         let on_trial: Vec<bool> = ["1", "2", "4", "9"].map(|one| is_on_trial(&all, &version(one))).to_vec();
         assert_eq!(on_trial, [false, true, false, false]);

@@ -155,7 +155,9 @@ fn version_of_block(name: &str) -> Option<Version> {
 pub fn grub_script(command_line: &str) -> String {
     let mut is_quoted = false;
     let words = command_line.split(|letter: char| {
-        is_quoted ^= letter == '"';
+        if letter == '"' {
+            is_quoted = !is_quoted;
+        }
         letter.is_ascii_whitespace() && !is_quoted
     });
     let quote = |word: &str| format!(" '{}'", word.replace('"', "").replace('\'', r"'\''"));
@@ -189,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn kernel_arguments_stay_text() {
+    fn kernel_arguments_are_quoted_for_grub() {
         assert_eq!(grub_script(" quiet  a=\"b c\"\nd=$e;'f "), "start 'quiet' 'a=b c' 'd=$e;'\\''f'\n");
     }
 }

@@ -131,11 +131,11 @@ impl Coordinator {
 
         let remaining = self.plan.others[self.at + 1..].iter().chain(&self.plan.own);
         let behind: Vec<&str> = remaining.map(|target| target.name.as_str()).collect();
-        let stay = if behind.is_empty() { String::new() } else { format!("; not begun: {}", behind.join(", ")) };
+        let not_begun = if behind.is_empty() { String::new() } else { format!("; not begun: {}", behind.join(", ")) };
 
         let name = &target.name;
         let cause = self.cause.insert(cause);
-        let message = format!("{name}: {cause}{stay}; correct that, and run the same command again to go on");
+        let message = format!("{name}: {cause}{not_begun}; correct that, and run the same command again to go on");
         Action::End(Err(message.into()))
     }
 
@@ -180,7 +180,10 @@ impl Coordinator {
                 self.show(now, target, &format!("{version} is installed"));
                 self.step = Step::Draining;
                 self.since = now;
-                Ok(target.kubernetes_name.clone().map_or_else(|| self.request_reboot(now, node), Action::Drain))
+                match &target.kubernetes_name {
+                    Some(name) => Ok(Action::Drain(name.clone())),
+                    None => Ok(self.request_reboot(now, node)),
+                }
             }
             Step::Draining => {
                 self.show(now, target, &outcome.map_err(not_rebooted)?);
@@ -425,7 +428,7 @@ mod tests {
     }
 
     #[test]
-    fn a_machine_that_the_release_has_broken_is_told_the_way_back() {
+    fn the_failure_of_a_machine_with_a_broken_release_names_the_rollback_command() {
         let mut rollout = Rollout::new(false, false);
         rollout.install("a");
         while !matches!(rollout.action, Action::End(_)) && rollout.seconds < 3600 {

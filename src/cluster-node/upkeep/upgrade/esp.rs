@@ -201,9 +201,9 @@ impl EspFacts {
     /// can roll back to it.
     pub fn remove_leftovers(&self, running: &Version) -> Vec<EspAction> {
         let was_skipped = |entry: &BootEntry| entry.version > *running && self.has_files(running);
-        let is_useless = |entry: &BootEntry| entry.tries_left.is_some() || was_skipped(entry);
-        let lacks_good_entry = self.entries().iter().all(|entry| entry.version != *running && is_useless(entry));
-        if lacks_good_entry && self.loader() == BootLoader::Grub {
+        let is_good_and_loads = |entry: &BootEntry| entry.tries_left.is_none() && !was_skipped(entry);
+        let has_usable_entry = self.entries().iter().any(|entry| entry.version == *running || is_good_and_loads(entry));
+        if !has_usable_entry && self.loader() == BootLoader::Grub {
             return self.mark_good(running);
         }
         self.clean(running, |_| true)
@@ -220,11 +220,12 @@ impl EspFacts {
             legacy_grub::ENTRY_NAME | legacy_grub::SCRIPT_NAME => !self.has_loader_entry(),
             _ => name == loader.fallback_name() && fallback.is_none(),
         };
-        let is_obsolete_entry = |(name, content): &&(String, Vec<u8>)| {
-            loader.parse_entry(name, content).map_or(loader.is_entry_name(name) || is_leftover(name), |entry| {
+        let is_obsolete_entry = |(name, content): &&(String, Vec<u8>)| match loader.parse_entry(name, content) {
+            Some(entry) => {
                 let is_replaced = entry.tries_left.is_some() && is_good(&entry.version);
                 is_replaced || !stays(&entry.version)
-            })
+            }
+            None => loader.is_entry_name(name) || is_leftover(name),
         };
 
         let is_needed = |version: Version| {

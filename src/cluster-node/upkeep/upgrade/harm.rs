@@ -76,7 +76,8 @@ impl Harm {
             causes: BTreeSet::new(),
             probe_image: None,
         });
-        // Drops the volatile suspects that are not known to be broken. An image up to 0.4.0 has not watched the
+
+        // A volatile suspect stays only if it is known to be broken. An image up to 0.4.0 has not watched the
         // suspects, and these may have begun to fail since for unrelated causes.
         let is_volatile = |check: &Check| check.depends_on_others() || matches!(check, Check::NoErrorBut(_));
         harm.suspects.retain(|check| !is_volatile(check) || harm.broken.contains(check));

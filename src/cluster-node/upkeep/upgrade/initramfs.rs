@@ -4,20 +4,25 @@
 const MAGIC: &[u8] = b"070701";
 const HEADER_BYTES: usize = 110;
 /// The offsets of two sizes in that header. Each has eight hexadecimal digits.
-const FILE_SIZE: usize = 54;
-const NAME_SIZE: usize = 94;
+const FILE_SIZE_OFFSET: usize = 54;
+const NAME_SIZE_OFFSET: usize = 94;
 
 /// The compressed archive; `None` if the one before it is damaged.
 pub fn compressed_part(mut rest: &[u8]) -> Option<&[u8]> {
     while rest.starts_with(MAGIC) {
         // Skips one entry of the uncompressed archive: its header, name and content. Name and content are padded to
         // four bytes.
-        let size = |at: usize| usize::from_str_radix(std::str::from_utf8(rest.get(at..at + 8)?).ok()?, 16).ok();
-        let content = (HEADER_BYTES + size(NAME_SIZE)?).next_multiple_of(4);
-        rest = rest.get((content + size(FILE_SIZE)?).next_multiple_of(4)..)?;
+        let content_start = (HEADER_BYTES + hex_field(rest, NAME_SIZE_OFFSET)?).next_multiple_of(4);
+        let entry_end = (content_start + hex_field(rest, FILE_SIZE_OFFSET)?).next_multiple_of(4);
+        rest = rest.get(entry_end..)?;
     }
     // Zeros pad the end of the archive.
     rest.get(rest.iter().position(|byte| *byte != 0)?..)
+}
+
+fn hex_field(header: &[u8], offset: usize) -> Option<usize> {
+    let digits = std::str::from_utf8(header.get(offset..offset + 8)?).ok()?;
+    usize::from_str_radix(digits, 16).ok()
 }
 
 #[cfg(test)]

@@ -149,9 +149,11 @@ mod tests {
     }
 
     #[test]
-    fn a_machine_reboots_only_as_the_survey_has_found_it() {
+    fn a_reboot_is_refused_for_a_risk_that_the_attempt_has_not_recorded() {
         let objects = |ledger: &Ledger| {
-            [(false, false), (true, false), (false, true)].map(|(a, b)| ledger.objection(a, b).is_some())
+            [(false, false), (true, false), (false, true)].map(|(lacks_baseline, is_needed_by_etcd)| {
+                ledger.objection(lacks_baseline, is_needed_by_etcd).is_some()
+            })
         };
         let mut ledger = Ledger::default();
         assert_eq!(objects(&ledger), [false, true, true]);

@@ -72,11 +72,11 @@ impl Manifest {
         product: &str,
         verify: impl FnOnce(&[u8], &str) -> base::Result<()>,
     ) -> base::Result<Manifest> {
-        let is_ours = |format: &str| start.starts_with(format.as_bytes());
-        if !is_ours(FORMAT_LINE) {
-            let cause = if is_ours("clusteros upgrade ") {
+        let begins_with = |format: &str| start.starts_with(format.as_bytes());
+        if !begins_with(FORMAT_LINE) {
+            let cause = if begins_with("clusteros upgrade ") {
                 "it has a later format; install a version in between first"
-            } else if is_ours("MZ") {
+            } else if begins_with("MZ") {
                 "it is an image without a signature; name the file clusteros.upgrade, which is made with APPLIANCE_KEY"
             } else {
                 "it is no upgrade; name the .upgrade file of a release or a build"
@@ -84,9 +84,9 @@ impl Manifest {
             return Err(cause.into());
         }
 
-        let damaged = || "its manifest is damaged; copy the file again";
+        let damaged = "its manifest is damaged; copy the file again";
         let mut rest = start;
-        let mut value = |name| take_field(&mut rest, name).ok_or_else(damaged);
+        let mut value = |name| take_field(&mut rest, name).ok_or(damaged);
         value("clusteros")?;
         let [for_product, version, size, sum] =
             [value("product")?, value("version")?, value("size")?, value("sha256")?];
@@ -103,8 +103,8 @@ impl Manifest {
         Ok(Manifest {
             version: version.parse()?,
             architecture,
-            size: size.parse().map_err(|_| damaged())?,
-            sha256: base::text::from_hex(sum).ok_or_else(damaged)?,
+            size: size.parse().map_err(|_| damaged)?,
+            sha256: base::text::from_hex(sum).ok_or(damaged)?,
             length: start.len() - rest.len(),
         })
     }

@@ -153,8 +153,9 @@ impl Disk {
             self.directory.get(path)?;
             let version = path.rsplit('/').next()?.strip_suffix(".efi")?.parse().ok()?;
             let left = name.split_once('+').and_then(|(_, counter)| counter[..1].parse().ok());
-            let rank = text.lines().find_map(|line| line.strip_prefix("version "))?;
-            let rank = (left != Some(0), rank.trim_end_matches('~').to_owned(), !rank.ends_with('~'));
+            let listed = text.lines().find_map(|line| line.strip_prefix("version "))?;
+            // A version with a tilde ranks just below the same one without.
+            let rank = (left != Some(0), listed.trim_end_matches('~').to_owned(), !listed.ends_with('~'));
             Some((rank, MenuEntry { version, left, name }))
         };
         let mut menu: Vec<_> = self.files(ENTRY_DIRECTORY).into_iter().filter_map(entry).collect();
@@ -419,9 +420,9 @@ fn simulate(loader: BootLoader, max_cuts: usize, bug: Bug) -> Result<usize, Stri
     for cuts in 0..=max_cuts {
         for mut disk in std::mem::take(&mut starts) {
             let mut booted = Vec::new();
-            let after = loop {
-                if let Some(after) = remaining.get(&disk) {
-                    break *after;
+            let boots_left = loop {
+                if let Some(known) = remaining.get(&disk) {
+                    break *known;
                 }
                 let mut machine = Machine::new(disk.clone(), cuts < max_cuts, bug);
                 let is_over = machine.boot().map_err(|fault| format!("{fault}, after {cuts} cuts, from {disk:?}"))?;
@@ -432,10 +433,10 @@ fn simulate(loader: BootLoader, max_cuts: usize, bug: Bug) -> Result<usize, Stri
                 }
             };
 
-            if booted.len() + after > MAX_BOOTS {
+            if booted.len() + boots_left > MAX_BOOTS {
                 return Err(format!("the machine does not converge, after {cuts} cuts, from {:?}", booted.first()));
             }
-            remaining.extend(booted.into_iter().rev().zip(after + 1..));
+            remaining.extend(booted.into_iter().rev().zip(boots_left + 1..));
         }
     }
 
@@ -504,7 +505,8 @@ fn after_any_power_cut_a_rollback_or_new_arguments_are_kept_only_if_they_work() 
             let mut machine = Machine::new(upgraded.cached.clone(), true, |_| {});
             assert_eq!(machine.settle(broken), before);
             // The owner repeats a trial that has failed.
-            for _ in 0..=usize::from(broken.is_some()) {
+            let tries = if broken.is_some() { 2 } else { 1 };
+            for _ in 0..tries {
                 machine.change(&before, |esp, running| esp.try_again(running, &version(tried.0), &tried.1).unwrap());
                 assert_eq!(&machine.settle(broken), if broken.is_some() { &before } else { tried });
             }

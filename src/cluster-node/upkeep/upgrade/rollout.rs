@@ -427,9 +427,14 @@ fn channel_order(mut waiting: Vec<Candidate>, mut tested: BTreeSet<usize>, done:
 
     let mut by_fitness = Vec::from_iter(waiting.iter().filter(|it| it.fitness != Fitness::Broken && !is_last(it)));
     by_fitness.sort_by_key(|it| (it.fitness, it.is_idle, !it.is_agent));
-    // Keeps the first machine for each file that is not tested yet.
-    by_fitness.retain(|it| tested.insert(it.target.file));
-    let mut order = Vec::from_iter(by_fitness.into_iter().map(|it| it.target.clone()));
+
+    // The first machine for each untested file tests that file.
+    let mut order = Vec::new();
+    for candidate in by_fitness {
+        if tested.insert(candidate.target.file) {
+            order.push(candidate.target.clone());
+        }
+    }
 
     // Harmed machines go last: they fail any release, and would keep a tested one from the others.
     waiting.retain(|it| !order.contains(&it.target));
@@ -456,8 +461,9 @@ impl Plan {
         let file_for =
             |architecture: &Architecture| files.iter().zip(0..).find(|(it, _)| it.architecture == *architecture);
         // Whether an earlier file has the same architecture.
-        let is_second = |(file, at): &(&Claim, usize)| file_for(&file.architecture).is_some_and(|first| first.1 != *at);
-        if let Some((Claim { architecture, .. }, _)) = files.iter().zip(0..).find(is_second) {
+        let is_duplicate =
+            |(file, at): &(&Claim, usize)| file_for(&file.architecture).is_some_and(|first| first.1 != *at);
+        if let Some((Claim { architecture, .. }, _)) = files.iter().zip(0..).find(is_duplicate) {
             return Err(permanent(format!("two files are for {architecture}; name one for each architecture")));
         }
         if let Some(name) = without.iter().find(|name| !members.iter().any(|(member, _)| member == *name)) {
@@ -849,7 +855,7 @@ mod tests {
     }
 
     #[test]
-    fn one_machine_may_try_a_release_unasked_unless_another_has() {
+    fn a_plan_for_one_machine_warns_only_if_the_release_was_tried_elsewhere() {
         let all = members(&[("a", node("1")), ("b", node("1"))]);
         let plan = Plan::insisting("a", &all, &two(), true, &[]).unwrap().0;
         let warns = |ledger: &Ledger| [false, true].map(|is_only| plan.doubt(&all, &two(), ledger, is_only).is_some());
@@ -950,7 +956,7 @@ mod tests {
     }
 
     #[test]
-    fn each_step_waits_ends_or_stops_the_run() {
+    fn a_report_shows_the_progress_of_the_install_and_of_the_reboot() {
         let at = |phase: Phase| Report { phase, ..node("1") };
         assert_eq!(at(Phase::Installed).installed(), Progress::Done);
         assert!(matches!(at(Phase::Installing).installed(), Progress::Wait(_)));

@@ -172,15 +172,19 @@ impl Soak {
 
         let crashes = look.crashes.difference(earlier_crashes).count();
         let is_well = look.results.0.values().all(Result::is_ok);
-        match faults.add(look, (length / 4).clamp(MIN_FAULT, DEFAULT_TRIAL_TIMEOUT)) {
-            _ if length.is_zero() => self.stage = Stage::Passed,
-            _ if crashes >= MAX_CRASHES => {
-                self.fail(look.now, Some(format!("the machine crashed or lost power {crashes} times")));
-            }
-            Some(finding) => self.fail(look.now, Some(finding.text.clone())),
-            // After one crash the soak lasts twice as long, to see whether the image crashes again.
-            None if is_well && *ran >= length * (1 + u32::from(crashes > 0)) => self.stage = Stage::Passed,
-            _ => {}
+        let fault_limit = (length / 4).clamp(MIN_FAULT, DEFAULT_TRIAL_TIMEOUT);
+        let lasting_fault = faults.add(look, fault_limit);
+        // After one crash the soak lasts twice as long, to see whether the image crashes again.
+        let length_factor: u32 = if crashes > 0 { 2 } else { 1 };
+
+        if length.is_zero() {
+            self.stage = Stage::Passed;
+        } else if crashes >= MAX_CRASHES {
+            self.fail(look.now, Some(format!("the machine crashed or lost power {crashes} times")));
+        } else if let Some(finding) = lasting_fault {
+            self.fail(look.now, Some(finding.text.clone()));
+        } else if is_well && *ran >= length * length_factor {
+            self.stage = Stage::Passed;
         }
     }
 

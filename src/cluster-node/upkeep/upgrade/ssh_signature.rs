@@ -84,11 +84,15 @@ impl SshSignature {
             return None;
         }
 
-        // The flags and a counter of four bytes end the signature of a hardware key.
         let is_hardware = matches!(key.algorithm(), Algorithm::SkEd25519 | Algorithm::SkEcdsaSha2NistP256);
-        if is_hardware && signature.as_bytes().iter().nth_back(4)? & USER_PRESENT == 0 {
-            return None;
+        if is_hardware {
+            // The flags and a counter of four bytes end the signature of a hardware key.
+            let flags = *signature.as_bytes().iter().nth_back(4)?;
+            if flags & USER_PRESENT == 0 {
+                return None;
+            }
         }
+
         let signature = SshSig::new(key.clone(), namespace, HASH, signature).ok()?;
         PublicKey::from(key).verify_prehash(namespace, sha512, &signature).ok()
     }

@@ -84,7 +84,7 @@ pub struct Trial {
     runs_k3s: bool,
     has_units_up: bool,
     lacks_servers: bool,
-    /// When enough servers were last off that etcd had none to spare.
+    /// The last time at which etcd had no server to spare.
     lacked_spare: Option<Duration>,
 }
 
@@ -164,8 +164,10 @@ impl Trial {
     /// The checks that must pass. The [expectation](Trial::expectation) includes [`Check::Kubernetes`].
     pub fn checks(&self) -> BTreeSet<Check> {
         let mut checks = &self.baseline.expected() | &self.inherited;
-        checks
-            .retain(|check| *check != Check::Kubernetes && (self.expectation().is_some() || !check.needs_kubernetes()));
+        checks.remove(&Check::Kubernetes);
+        if self.expectation().is_none() {
+            checks.retain(|check| !check.needs_kubernetes());
+        }
         checks
     }
 
@@ -433,7 +435,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn the_baseline_tells_a_verdict_from_an_interruption() {
+    fn the_baseline_records_whether_a_failed_trial_timed_out_or_was_interrupted() {
         let both = [Check::Login, Check::Peer];
         let mut stored = expecting(&both);
         let mut after = |seconds, checks: &[Check]| {

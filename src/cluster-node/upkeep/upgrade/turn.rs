@@ -267,14 +267,15 @@ impl Troubles {
 
     /// Updates the times. Returns whether every trouble has lasted too long to be that of a reboot.
     pub fn observe(&mut self, now: UnixTime, survey: Survey<'_>) -> bool {
-        let since = |times: &BTreeMap<String, UnixTime>, name: &String| {
+        // A member's entry keeps its earlier time, unless that lies in the future.
+        let entry = |times: &BTreeMap<String, UnixTime>, name: &String| {
             (name.clone(), times.get(name).map_or(now, |since| now.min(*since)))
         };
         self.containers.retain(|name| survey.members.iter().any(|(member, _)| member == name));
         let troubled = survey.members.iter().filter(|(_, state)| trouble(state).is_some());
-        self.since = troubled.map(|(name, _)| since(&self.since, name)).collect();
+        self.since = troubled.map(|(name, _)| entry(&self.since, name)).collect();
         let on_trial = survey.reports().filter(|(_, report)| report.on_trial || report.is_busy);
-        self.on_trial_since = on_trial.map(|(name, _)| since(&self.on_trial_since, name)).collect();
+        self.on_trial_since = on_trial.map(|(name, _)| entry(&self.on_trial_since, name)).collect();
         if survey.reports().any(|(_, it)| it.is_server && !it.is_kubernetes_down && self.can_spare(survey, it)) {
             self.no_spare = None;
         }
@@ -343,7 +344,9 @@ impl Troubles {
                     cause = self.failures.get(name).and_then(|causes| causes.get(MAX_FAILED_TURNS - 1)).cloned();
                 }
             }
-            left_out.extend(trouble(state).or(cause).map(|cause| (name.clone(), cause)));
+            if let Some(cause) = trouble(state).or(cause) {
+                left_out.insert(name.clone(), cause);
+            }
         }
 
         let without: Vec<String> = left_out.keys().cloned().collect();

@@ -66,7 +66,8 @@ fn section(file: &[u8], name: &str) -> Option<Range<usize>> {
     // smaller size is that of the content. The size in the file includes padding, which would break a signature.
     let start = little_endian(found, 20, 4)?;
     let length = little_endian(found, 8, 4)?.min(little_endian(found, 16, 4)?);
-    Some(start..start.checked_add(length)?).filter(|range| range.end <= file.len())
+    let end = start.checked_add(length)?;
+    (end <= file.len()).then_some(start..end)
 }
 
 /// Reads the number of `length` bytes at `offset`.
@@ -80,7 +81,7 @@ mod tests {
     use crate::sample_upgrade_file::uki;
 
     #[test]
-    fn the_parts_have_no_padding_and_a_cut_file_has_none() {
+    fn the_parts_exclude_padding_and_a_truncated_file_is_refused() {
         let file = uki("ID=clusteros\nCLUSTEROS_GRUB=1\n");
         let parts = Parts::find(&file).unwrap();
         assert!((0..parts.initrd.end).all(|end| Parts::find(&file[..end]).is_err()));

@@ -44,7 +44,10 @@ fn parse_number(digits: &str) -> Option<u64> {
 impl Version {
     /// A warning if the image is old at the time `now`. A version without a date has no age.
     pub fn age_warning(&self, now: UnixTime) -> Option<String> {
-        let days = (now.secs() / 86_400).checked_sub(self.day()?).filter(|days| *days > MAX_AGE_DAYS)?;
+        let days = (now.secs() / 86_400).checked_sub(self.day()?)?;
+        if days <= MAX_AGE_DAYS {
+            return None;
+        }
         Some(format!(
             "the image {self} is {days} days old: it lacks the security fixes since, unless the clock is wrong; \
              install a newer one with 'node-agent upgrade', or from a channel with '{INSTALL_NOW}'"
@@ -73,7 +76,9 @@ impl Version {
 /// A number after the letter for its length.
 fn sortable(number: u64) -> String {
     let digits = number.to_string();
-    format!("{}{digits}", ('a'..='t').take(digits.len()).last().unwrap_or('a'))
+    // A `u64` has from 1 to 20 digits.
+    let letter = ('a'..='t').nth(digits.len() - 1).unwrap_or('a');
+    format!("{letter}{digits}")
 }
 
 impl Display for Version {

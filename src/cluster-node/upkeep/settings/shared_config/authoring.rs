@@ -101,8 +101,8 @@ impl Draft {
         }
 
         let listed = signers_of(content);
-        let ed25519 = only_ed25519(&listed).len();
-        if ed25519 > MAX_SIGNERS {
+        let ed25519_count = only_ed25519(&listed).len();
+        if ed25519_count > MAX_SIGNERS {
             base::bail!("it has more than {MAX_SIGNERS} keys of the type ed25519; remove some");
         }
 
@@ -126,7 +126,7 @@ impl Draft {
         }
 
         // The versions that this one supersedes, each with its distance from the newest version of its branch.
-        let mut ends = Vec::new();
+        let mut concurrent = Vec::new();
         let mut untrusted = Vec::new();
         for rival in &view.rivals {
             match &rival.refusal {
@@ -136,7 +136,7 @@ impl Draft {
                         let key = ssh_format::name_of_key(&key.0);
                         base::bail!("the concurrent version {version} has removed {key}; remove it here, too");
                     }
-                    None => ends.extend(branch.iter().enumerate()),
+                    None => concurrent.extend(branch.iter().enumerate()),
                 },
                 Refusal::Untrusted { branch } if has_version => untrusted.extend(branch.iter().enumerate()),
                 _ => {}
@@ -145,12 +145,13 @@ impl Draft {
 
         // If not all fit into the statement, the newest versions of the branches come first: they are the ones that the
         // peers have now.
-        ends.sort();
+        concurrent.sort();
         untrusted.sort();
-        let room = MAX_ENDED - (listed.len() - ed25519);
+        // The signers of other kinds share the limit with the superseded versions.
+        let room = MAX_ENDED - (listed.len() - ed25519_count);
         let file_digest = digest_of(&file);
         let mut ended = BTreeSet::new();
-        for (_, digest) in ends.into_iter().chain(untrusted) {
+        for (_, digest) in concurrent.into_iter().chain(untrusted) {
             // A digest that begins with the key tag is left out, because it would be read as a key.
             if ended.len() < room && !digest.0.starts_with(key_tag(&file_digest)) {
                 ended.insert(*digest);

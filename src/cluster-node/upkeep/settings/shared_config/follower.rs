@@ -146,10 +146,10 @@ impl Follower {
         self.follow_basis(facts, history, state);
         if let Some((peer, chain)) = self.fetched.take() {
             let refusal = history.accept(chain, facts.cluster, state.confirmed()).err();
-            self.contacts.entry(peer).and_modify(|contact| {
+            if let Some(contact) = self.contacts.get_mut(&peer) {
                 contact.refusal = refusal;
                 contact.is_judged = true;
-            });
+            }
             self.follow_basis(facts, history, state);
         }
 
@@ -173,7 +173,7 @@ impl Follower {
         };
 
         let head = history.head_in(facts.cluster).cloned();
-        let stop = head.as_ref().and(history.stop()).cloned();
+        let stop = if head.is_some() { history.stop().cloned() } else { None };
         let phase = self.turn.phase(state);
         let rank = Some(self.turn.rank(facts, history));
         self.report = Report { head, phase, rank, stop, is_pending: history.pending().is_some() };
@@ -235,7 +235,13 @@ impl Follower {
             ranked.sort();
             self.to_fetch = ranked.into_iter().map(|(_, id)| id.0.clone()).collect();
         }
-        std::iter::from_fn(|| self.to_fetch.pop()).find(|id| self.contacts.get(id).is_some_and(is_new))
+
+        while let Some(id) = self.to_fetch.pop() {
+            if self.contacts.get(&id).is_some_and(is_new) {
+                return Some(id);
+            }
+        }
+        None
     }
 
     fn living<'a>(&'a self, facts: &'a Facts) -> impl Iterator<Item = (&'a String, &'a Contact)> {

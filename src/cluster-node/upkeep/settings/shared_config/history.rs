@@ -195,8 +195,11 @@ impl History {
     /// those are not the newest ones, this makes it take the keys of node.yaml.
     fn withdraw_old_keys(&mut self) {
         let keys = |file: &str| NodeYaml::parse(file.as_bytes()).login.keys;
-        if let Some(InForce { layer, .. }) = self.in_force.as_mut().filter(|it| it.layer.file != self.chain.file) {
-            layer.replaces_keys &= keys(&layer.file) == keys(&self.chain.file);
+        if let Some(InForce { layer, .. }) = &mut self.in_force
+            && layer.file != self.chain.file
+            && keys(&layer.file) != keys(&self.chain.file)
+        {
+            layer.replaces_keys = false;
         }
     }
 
@@ -226,9 +229,9 @@ impl History {
         // A statement by an older machine lists only the Ed25519 keys, so the other keys come from the file. This is
         // called at each step, so the file is parsed only if it seems to have such keys.
         let file = &self.chain.file;
-        let may_lack =
+        let may_lack_signers =
             head.statement.other_signers() == 0 && ["ssh-rsa", "ecdsa-", "sk-ssh-"].iter().any(|it| file.contains(it));
-        if may_lack { signers_of(file.as_bytes()) } else { head.statement.signers.clone() }
+        if may_lack_signers { signers_of(file.as_bytes()) } else { head.statement.signers.clone() }
     }
 
     /// Whether this version is one of the chain, or one that the chain has replaced.
@@ -263,7 +266,7 @@ impl History {
         let must_repeat = is_open && tried_keys(self.chain.file.as_bytes(), chain.file.as_bytes()).is_empty();
 
         self.chain = chain;
-        self.attempts = must_repeat.into();
+        self.attempts = u32::from(must_repeat);
         self.is_repaired = false;
         self.stop.take_if(|stop| !stop.applies(&self.chain.links, &self.chain.file));
         self.outvoted = self.later_origin(own);
@@ -426,7 +429,7 @@ impl<'a> Offer<'a> {
     /// Validates an offer that lacks the head. It wins if it supersedes the head by name, is far ahead of it, or has
     /// removed the keys that signed this machine's branch. It never wins with a key that this machine has removed.
     fn as_fork(&self, head: &Link) -> Result<(), Refusal> {
-        if self.ends(head) {
+        if self.supersedes(head) {
             return Ok(());
         }
         let entry = self.newest_live_entry().ok_or_else(|| self.untrusted())?;
@@ -446,7 +449,7 @@ impl<'a> Offer<'a> {
     }
 
     /// Whether an entry replaces the head by name, and lists no key that the own branch has removed.
-    fn ends(&self, head: &Link) -> bool {
+    fn supersedes(&self, head: &Link) -> bool {
         let digest = head.digest();
         let removed = self.removed_here(self.own_branch().chain(self.ancestor), head);
         self.entries.iter().any(|it| it.statement.ends.contains(&digest) && it.statement.signers.is_disjoint(&removed))
@@ -465,8 +468,11 @@ impl<'a> Offer<'a> {
     fn last_credible(&self, entry: &'a Link, retired: &BTreeSet<Key>) -> &'a Link {
         let digest = entry.digest();
         let is_ended = self.history.chain.links.iter().any(|link| link.statement.ends.contains(&digest));
-        let last = self.new.iter().take_while(|link| !retired.contains(&link.signer)).last();
-        last.filter(|last| !is_ended && last.statement.serial > entry.statement.serial).unwrap_or(entry)
+        let before_retired_signer = self.new.iter().take_while(|link| !retired.contains(&link.signer));
+        match before_retired_signer.last() {
+            Some(last) if !is_ended && last.statement.serial > entry.statement.serial => last,
+            _ => entry,
+        }
     }
 
     /// Whether the offered chain begins after the head's serial. It has then dropped the links that would show whether

@@ -63,7 +63,9 @@ impl SharedKeys {
         }
 
         let origin = format!("{} {}", self.origin.full_name(), self.origin.cluster);
-        let marked = inherited::with_keys_origin(content, &origin);
-        marked.filter(|marked| NodeYaml::parse(marked).mistakes.len() == file.mistakes.len()).or(replaced)
+        match inherited::with_keys_origin(content, &origin) {
+            Some(marked) if NodeYaml::parse(&marked).mistakes.len() == file.mistakes.len() => Some(marked),
+            _ => replaced,
+        }
     }
 }

@@ -85,15 +85,18 @@ impl Stop {
     pub fn warning(&self, stopped: &str, file: &str) -> Option<String> {
         let changed = tried_keys(stopped.as_bytes(), file.as_bytes());
         let kept = Vec::from_iter(self.keys.iter().filter(|key| !changed.contains(key)).map(|key| as_written(key)));
-        let consequence = match kept.as_slice() {
-            _ if file == stopped => "this file is unchanged, so one machine tries it again".to_owned(),
-            [] if self.keys.is_empty() => "one machine tries it again with this file".to_owned(),
-            [] => return None,
-            _ if self.has_all_values(file) => {
-                "this file has the same values, so it stays stopped, and only its SSH keys are sure to take effect"
-                    .to_owned()
-            }
-            _ => format!("this file keeps {}, so one machine tries that again", shortened(&kept.join(", "))),
+
+        let consequence = if file == stopped {
+            "this file is unchanged, so one machine tries it again".to_owned()
+        } else if self.keys.is_empty() {
+            "one machine tries it again with this file".to_owned()
+        } else if kept.is_empty() {
+            return None;
+        } else if self.has_all_values(file) {
+            "this file has the same values, so it stays stopped, and only its SSH keys are sure to take effect"
+                .to_owned()
+        } else {
+            format!("this file keeps {}, so one machine tries that again", shortened(&kept.join(", ")))
         };
         Some(format!("{}\n{consequence}", self.text()))
     }

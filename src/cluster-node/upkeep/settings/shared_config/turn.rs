@@ -162,7 +162,8 @@ impl Turn {
 
         let basis =
             Basis { version: link.digest(), own: state.confirmed().to_vec(), effective: state.effective().to_vec() };
-        if self.plan.take_if(|plan| plan.basis != basis).is_some() {
+        if self.plan.as_ref().is_some_and(|plan| plan.basis != basis) {
+            self.plan = None;
             wait = None;
         }
         let plan = self.plan.get_or_insert_with(|| Plan::new(basis, &layer));
@@ -181,11 +182,12 @@ impl Turn {
             Assessment::Risky(effects) => effects,
         };
 
-        let stop =
+        let new_stop =
             |history: &History| Stop::new(facts.name, &link, history.layer().map_or("", |it| &it.file), &layer.file);
         if history.attempts() >= MAX_ATTEMPTS && history.stop().is_none() {
-            history
-                .record_stop(&stop(history).because("the machine lost its power or its peers in each of three trials"));
+            history.record_stop(
+                &new_stop(history).because("the machine lost its power or its peers in each of three trials"),
+            );
         }
         let postponed = state.postponement(&link).map(|(until, _)| until).filter(|until| now < *until);
         if history.stop().is_some() || postponed.is_some() {
@@ -203,12 +205,14 @@ impl Turn {
 
         match wait.advance(&queue, mem::take(&mut self.answers)) {
             Progress::Needs(need) => {
-                self.is_released &= !matches!(need, Need::Lease(_));
+                if matches!(need, Need::Lease(_)) {
+                    self.is_released = false;
+                }
                 self.wait = Some(wait);
                 need
             }
             Progress::Ready(before) => {
-                let checked_trial = CheckedTrial::new(now, Subject::Shared(stop(history)), effects, &before);
+                let checked_trial = CheckedTrial::new(now, Subject::Shared(new_stop(history)), effects, &before);
                 history.count_attempt();
                 state.begin_shared_trial(SharedTrial { link, layer, proof: Proof::Health }, checked_trial.deadline());
                 state.checked_trial = Some(checked_trial);

@@ -209,11 +209,10 @@ impl Queue<'_> {
         let reports = self.contacts.values().filter(|it| it.has_answered()).filter_map(|it| it.report.as_ref());
         let is_older = |head: &Link| Some(head) != self.history.head() && self.history.has_passed(head);
 
-        reports
-            // A peer has yet to try the version if it wants a turn, or has not got the version. Unless k3s restarts,
-            // only a peer with an interrupted trial goes first.
-            .filter(|report| report.phase != Phase::Idle || report.head.as_ref().is_none_or(is_older))
-            .filter_map(|report| report.rank)
-            .any(|rank| rank < own && (self.restarts_k3s || rank == Rank::Interrupted))
+        // A peer has yet to try the version if it wants a turn, or has not got the version.
+        let untried = reports.filter(|report| report.phase != Phase::Idle || report.head.as_ref().is_none_or(is_older));
+        // Unless k3s restarts, only a peer with an interrupted trial goes first.
+        let goes_first = |rank: Rank| rank < own && (self.restarts_k3s || rank == Rank::Interrupted);
+        untried.filter_map(|report| report.rank).any(goes_first)
     }
 }

@@ -117,8 +117,10 @@ impl Fleet {
     /// The state of the rollout, as the status shows it. Keepers that have seen the same ledger and versions get the
     /// same result.
     pub fn rollout<'a>(&'a self, release: &Release, ledger: &'a Ledger) -> Rollout<'a> {
+        if release.is_barred(ledger) && self.lacks(release) {
+            return Rollout::Barred;
+        }
         match ledger.open_attempt().filter(|attempt| self.0.contains_key(&attempt.node)) {
-            _ if release.is_barred(ledger) && self.lacks(release) => Rollout::Barred,
             Some(attempt) => Rollout::Trying(attempt),
             None => self.progress(release),
         }

@@ -42,10 +42,11 @@ use notices::ChannelFailure;
 
 /// The number of machines that download the releases.
 pub const KEEPERS: usize = 2;
-/// The interval between reads of the channel; after a refused file, which is large; and while the
-/// clock or the version of a machine is uncertain.
+/// The usual interval between reads of the channel.
 const POLL_INTERVAL: Duration = Duration::from_secs(3600);
+/// The interval after a refused file, which is large.
 const REFUSED_POLL_INTERVAL: Duration = Duration::from_secs(3 * 3600);
+/// The interval while the clock or the version of a machine is uncertain.
 const UNCERTAIN_POLL_INTERVAL: Duration = Duration::from_secs(600);
 /// The interval between surveys while a member is awaited, and while nothing can be done.
 const BUSY_SURVEY_INTERVAL: Duration = Duration::from_secs(60);
@@ -190,10 +191,13 @@ impl Scheduler {
         let last_poll = if self.channel == settings.channel { self.polled_at } else { None };
         let poll = after(last_poll, pause, now);
 
-        match self.next_survey(now, settings, ledger).unwrap_or(UnixTime::MAX) {
-            _ if poll <= now => Step::Poll,
-            survey if survey <= now => Step::Survey,
-            survey => Step::Sleep(poll.min(survey)),
+        let survey = self.next_survey(now, settings, ledger).unwrap_or(UnixTime::MAX);
+        if poll <= now {
+            Step::Poll
+        } else if survey <= now {
+            Step::Survey
+        } else {
+            Step::Sleep(poll.min(survey))
         }
     }
 
@@ -321,13 +325,16 @@ impl Scheduler {
         self.barred =
             is_barred.then(|| Release { files: index.iter().map(|it| it.claim.clone()).collect(), seen: None });
 
-        match self.fleet.architectures().next() {
-            _ if is_barred => Ok(Vec::new()),
-            Some(architecture) if index.is_empty() => Err(PollError::Unavailable(format!(
-                "{INDEX_NAME} lists no file for {architecture}; add one with images/channel"
-            ))),
-            _ => Ok(index),
+        if is_barred {
+            return Ok(Vec::new());
         }
+        if index.is_empty()
+            && let Some(architecture) = self.fleet.architectures().next()
+        {
+            let message = format!("{INDEX_NAME} lists no file for {architecture}; add one with images/channel");
+            return Err(PollError::Unavailable(message));
+        }
+        Ok(index)
     }
 
     /// Ends a poll with the wanted files, each of which is verified and stored.
@@ -339,11 +346,15 @@ impl Scheduler {
             self.recheck = Recheck::Done(now.unix);
             self.surveyed_at = None;
         }
-        self.is_idle |= was_wanted && result.is_err();
+        if was_wanted && result.is_err() {
+            self.is_idle = true;
+        }
 
         match result {
             Ok(files) => {
-                self.is_idle &= self.failure.is_none();
+                if self.failure.is_some() {
+                    self.is_idle = false;
+                }
                 self.failure = None;
                 let newest = files.iter().map(|file| file.version.clone()).max();
                 if newest > self.newest {

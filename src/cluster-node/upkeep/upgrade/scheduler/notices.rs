@@ -169,12 +169,16 @@ impl Scheduler {
 
     /// The line of `node-agent status`.
     pub fn line(&self, now: UnixTime, settings: &Settings, ledger: &Ledger) -> String {
-        let state = match (self.rollout(ledger), &self.failure) {
-            _ if self.channel != settings.channel => "not read yet".to_owned(),
-            _ if !self.is_keeper() => "two machines with earlier names read it".to_owned(),
-            (_, Some(failure)) => format!("{} (as of {})", failure.cause, utc(failure.last)),
-            (None, None) => "not read yet".to_owned(),
-            (Some((release, rollout)), None) => self.describe(now, release, &rollout, settings),
+        let state = if self.channel != settings.channel {
+            "not read yet".to_owned()
+        } else if !self.is_keeper() {
+            "two machines with earlier names read it".to_owned()
+        } else if let Some(failure) = &self.failure {
+            format!("{} (as of {})", failure.cause, utc(failure.last))
+        } else if let Some((release, rollout)) = self.rollout(ledger) {
+            self.describe(now, release, &rollout, settings)
+        } else {
+            "not read yet".to_owned()
         };
         format!("{}: {state}", settings.channel)
     }

@@ -110,7 +110,7 @@ fn a_soak_outlasts_its_window_and_only_the_first_machine_has_one() {
 }
 
 #[test]
-fn a_later_release_takes_no_machine_while_the_last_victim_is_lost() {
+fn a_later_release_waits_while_the_machine_of_the_open_attempt_is_missing() {
     let mut keeper = Keeper::begun();
     assert_eq!(keeper.next(72, "3", [runs("1"), AWAY, runs("1")]), None);
     assert!(keeper.scheduler.blocked.as_ref().unwrap().contains("b has not"));
