@@ -253,7 +253,7 @@ mod tests {
     use super::{Counted, Duration, Time, UnixTime};
 
     #[test]
-    fn a_stored_number_stays_as_it_is() {
+    fn a_count_survives_the_round_trip_through_each_type() {
         for unit in [Duration::from_secs(1), Duration::from_millis(1)] {
             for count in [0, 1, 999, 1_798_761_600, u64::MAX] {
                 assert_eq!(Duration::from_count(count, unit).count(unit), count);

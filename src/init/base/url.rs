@@ -20,9 +20,9 @@ pub fn redacted(source: &str) -> String {
         },
         None => (String::new(), rest),
     };
-    match rest.split_once('?').filter(|_| scheme_length > 0) {
-        Some((location, _)) => format!("{scheme}{user}{location}?..."),
-        None => format!("{scheme}{user}{rest}"),
+    match rest.split_once('?') {
+        Some((location, _)) if scheme_length > 0 => format!("{scheme}{user}{location}?..."),
+        _ => format!("{scheme}{user}{rest}"),
     }
 }
 

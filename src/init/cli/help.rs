@@ -108,12 +108,14 @@ pub fn completions(program: Command, shell: Shell) -> String {
     }
 
     // For fish, clap_complete leaves out the possible values of operands, so they are added here.
-    for command in program.get_subcommands().filter(|_| shell == Shell::Fish) {
-        let values: Vec<_> = command.get_positionals().flat_map(|operand| operand.get_possible_values()).collect();
-        let words: Vec<&str> = values.iter().map(|value| value.get_name()).collect();
-        if !words.is_empty() {
-            let condition = format!("__fish_{}_using_subcommand {}", name.replace('-', "_"), command.get_name());
-            script += &format!("complete -c {name} -n '{condition}' -f -a '{}'\n", words.join(" "));
+    if shell == Shell::Fish {
+        for command in program.get_subcommands() {
+            let values: Vec<_> = command.get_positionals().flat_map(|operand| operand.get_possible_values()).collect();
+            let words: Vec<&str> = values.iter().map(|value| value.get_name()).collect();
+            if !words.is_empty() {
+                let condition = format!("__fish_{}_using_subcommand {}", name.replace('-', "_"), command.get_name());
+                script += &format!("complete -c {name} -n '{condition}' -f -a '{}'\n", words.join(" "));
+            }
         }
     }
 

@@ -61,9 +61,10 @@ pub fn parse_without_suggesting<T: Parser>(
         kind => kind == ErrorKind::InvalidSubcommand,
     };
 
-    if error.kind() == ErrorKind::DisplayHelp || !is_unknown_name && contains_option(&arguments, HELP) {
+    let asks_for = |options: &[&str]| !is_unknown_name && contains_option(&arguments, options);
+    if error.kind() == ErrorKind::DisplayHelp || asks_for(HELP) {
         Ok(Invocation::Help(name))
-    } else if VERSION.contains(&invalid) || !is_unknown_name && contains_option(&arguments, VERSION) {
+    } else if VERSION.contains(&invalid) || asks_for(VERSION) {
         Ok(Invocation::Version)
     } else {
         Err(printable(&message(&error, program.find_subcommand(&name).unwrap_or(&program), &name, internal)))

@@ -55,7 +55,7 @@ fn split_schedule(line: &str) -> (Fields<'_>, &str) {
         fields.push(if field == "?" { "*" } else { field });
         rest = after;
     }
-    let year = fields.pop_if(|_| count > 5);
+    let year = if count > 5 { fields.pop() } else { None };
     let seconds = (count == 7).then(|| fields.remove(0));
     (Fields { schedule: fields.join(" "), seconds, year }, rest)
 }
@@ -88,8 +88,12 @@ pub(crate) fn is_job(line: &str) -> bool {
 /// For each of `lines`, the name of its job, if that job exists already. Equal lines get different names.
 fn former_names<'a>(path: &str, lines: &[(String, &str)], host: &Host<'a>) -> Vec<Option<&'a String>> {
     let mut jobs: Vec<_> = host.context.jobs.iter().filter(|(file, ..)| file == path).collect();
-    let mut take = |line: &str| Some(&jobs.remove(jobs.iter().position(|(_, former, _)| former == line)?).2);
-    lines.iter().map(|(_, line)| take(line)).collect()
+    let mut names = Vec::new();
+    for (_, line) in lines {
+        let index = jobs.iter().position(|(_, former, _)| former == line);
+        names.push(index.map(|index| jobs.remove(index)).map(|(_, _, name)| name));
+    }
+    names
 }
 
 /// The name and the value, if `line` sets a variable.
@@ -102,7 +106,7 @@ fn assignment(line: &str) -> Option<(&str, &str)> {
 /// Whether the jobs have a column with the user. Images keep crontabs with and without that column anywhere, even in
 /// `cron.d`, so the word behind each schedule decides. A word such as `node` may be both a user and a program, and
 /// decides nothing.
-fn has_users(path: &str, lines: &[(String, &str)], host: &Host<'_>, plan: &mut Plan) -> base::Result<bool> {
+fn has_user_column(path: &str, lines: &[(String, &str)], host: &Host<'_>, plan: &mut Plan) -> base::Result<bool> {
     let mut search_path = host.context.variables.get("PATH").map(String::as_str);
     // The first word that is only a user, only a command, and neither, each with its place.
     let mut user = None;
@@ -178,7 +182,7 @@ pub(crate) fn translate(path: &str, text: &str, host: &Host<'_>, plan: &mut Plan
     let owner = Some(file_name(path)).filter(|name| {
         SPOOLS.contains(&parent(path)) || file_name(parent(path)) == "crontabs" && host.user(name).is_some()
     });
-    let has_users = owner.is_none() && has_users(path, &lines, host, plan)?;
+    let has_users = owner.is_none() && has_user_column(path, &lines, host, plan)?;
     let is_alpine = (host.exists)("/etc/alpine-release");
     let real = (host.resolve)(path).unwrap_or_default();
     let is_busybox = [parent(path), parent(&real)].contains(&"/etc/crontabs") || owner.is_some() && is_alpine;
@@ -234,7 +238,8 @@ pub(crate) fn translate(path: &str, text: &str, host: &Host<'_>, plan: &mut Plan
         }
 
         let mut variables = variables.clone();
-        let mut script = if is_busybox || is_supercronic { command.to_owned() } else { script(command, &place, plan) };
+        let mut script =
+            if is_busybox || is_supercronic { command.to_owned() } else { expand_percent_signs(command, &place, plan) };
         if delay > 0 {
             script = format!("sleep {delay}; {script}");
         }
@@ -264,7 +269,7 @@ pub(crate) fn translate(path: &str, text: &str, host: &Host<'_>, plan: &mut Plan
 }
 
 /// The script for the `command` of a job. A `%` ends the command, and the text after it is the standard input.
-fn script(command: &str, place: &str, plan: &mut Plan) -> String {
+fn expand_percent_signs(command: &str, place: &str, plan: &mut Plan) -> String {
     // A bare `%` becomes a line break, and `\%` a percent sign. A double backslash escapes no `%`.
     let unescape = |part: &str| part.split("\\%").map(|part| part.replace('%', "\n")).collect::<Vec<_>>().join("%");
     let text = command.split("\\\\").map(unescape).collect::<Vec<_>>().join("\\\\");

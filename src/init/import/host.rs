@@ -1,6 +1,6 @@
 //! What a translation needs to know of the container: its environment, its users and its files.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -71,7 +71,10 @@ impl Host<'_> {
     /// Finds a user by name or uid.
     pub(crate) fn user(&self, name: &str) -> Option<User> {
         let text = (self.read)("/etc/passwd").unwrap_or_default() + "\nroot:x:0:0::/root:\n";
-        let name = name.parse().map_or(Some(name.as_bytes()), |uid| account::name(text.as_bytes(), uid))?;
+        let name = match name.parse() {
+            Ok(uid) => account::name(text.as_bytes(), uid)?,
+            Err(_) => name.as_bytes(),
+        };
         let found = account::user(text.as_bytes(), name)?;
         Some(User { uid: found.user, gid: found.group, home: String::from_utf8_lossy(found.home).into_owned() })
     }
@@ -97,12 +100,8 @@ impl Host<'_> {
             paths = below;
         }
 
-        paths
-            .into_iter()
-            .filter(|path| (self.exists)(path))
-            .collect::<std::collections::BTreeSet<_>>()
-            .into_iter()
-            .collect()
+        let existing: BTreeSet<String> = paths.into_iter().filter(|path| (self.exists)(path)).collect();
+        existing.into_iter().collect()
     }
 }
 

@@ -147,21 +147,18 @@ impl Plan {
         }
 
         let stem = stem.to_ascii_lowercase().replace(|letter: char| !is_word(letter) && letter != '.', "-");
-        let stem = Some(stem.trim_matches(['-', '_', '.'])).filter(|stem| !stem.is_empty()).unwrap_or("program");
+        let stem = stem.trim_matches(['-', '_', '.']);
+        let stem = if stem.is_empty() { "program" } else { stem };
         let mut unit = stem.get(..MAX_STEM_BYTES).unwrap_or(stem).to_owned();
         if !is_valid_name(&unit) || [JOBD, LOG_FILES, SERVER].contains(&unit.as_str()) {
             unit.push_str("-program");
         }
 
+        let is_taken = self.programs.iter().any(|other| other.unit == unit)
+            || self.former_units.values().any(|former| *former == unit);
         if let Some(former) = self.former_units.get(&full_name) {
             unit.clone_from(former);
-        } else if self
-            .programs
-            .iter()
-            .map(|other| &other.unit)
-            .chain(self.former_units.values())
-            .any(|other| *other == unit)
-        {
+        } else if is_taken {
             unit = format!("{unit}-{:08x}", hash(full_name.bytes()) as u32);
         }
 

@@ -43,11 +43,19 @@ pub(crate) fn translate(path: &str, text: &str, host: &Host<'_>, plan: &mut Plan
     }
 
     let env_file = Some(join(parent(path), ".env")).filter(|file| (host.exists)(file));
-    let in_file = env_file.as_ref().map_or(Ok(None), |file| inspect_env_file(file, host, plan))?;
-    let chosen = in_file.or_else(|| host.context.variables.get("PORT").cloned());
-    let first = chosen.as_ref().map_or(Some(FIRST_PORT), |port| port.parse::<u16>().ok().map(u32::from));
-    let mut ports = first.into_iter().flat_map(|first| (first..).step_by(PORT_STEP));
-    if chosen.is_some() {
+    let port_in_file = match &env_file {
+        Some(file) => inspect_env_file(file, host, plan)?,
+        None => None,
+    };
+    let chosen_port = port_in_file.or_else(|| host.context.variables.get("PORT").cloned());
+    // If the chosen port is not a valid number, no process is assigned a port.
+    let first_port = match &chosen_port {
+        Some(port) => port.parse::<u16>().ok().map(u32::from),
+        None => Some(FIRST_PORT),
+    };
+    let mut ports = first_port.into_iter().flat_map(|first| (first..).step_by(PORT_STEP));
+    if chosen_port.is_some() {
+        // The order is `release`, `web`, and then the others.
         entries.sort_by_key(|(_, name, _)| (*name != RELEASE, *name != WEB));
     }
 

@@ -133,7 +133,11 @@ impl Login {
 
         // Hashes are compared, so that the time of the comparison does not reveal the start of the password.
         let hash = |text: &str| Sha1::from(text).digest().to_string();
-        let expected = self.password.strip_prefix("{SHA}").map_or_else(|| hash(&self.password), str::to_lowercase);
-        hash(&hash(password)) == hash(&expected) && user == self.user
+        let expected_hash = match self.password.strip_prefix("{SHA}") {
+            Some(digits) => digits.to_lowercase(),
+            None => hash(&self.password),
+        };
+        let given_hash = hash(password);
+        hash(&given_hash) == hash(&expected_hash) && user == self.user
     }
 }

@@ -166,7 +166,7 @@ fn a_login_needs_the_name_and_the_password() {
 }
 
 #[test]
-fn a_call_comes_back_as_it_was_and_has_limits() {
+fn xml_rpc_round_trips_a_call_and_rejects_deep_nesting_and_entities() {
     let values = [serde_json::json!(["<&ä>", -3, true, { "a": [] }])];
     assert_eq!(xml_rpc::parse(&xml_rpc::call("m", &values)), Ok(("m".into(), values.into())));
 
@@ -241,7 +241,7 @@ fn a_crontab_may_have_the_fields_of_supercronic() {
 }
 
 #[test]
-fn chosen_processes_keep_their_ports_and_the_release() {
+fn the_option_only_keeps_the_assigned_ports_and_the_release_task() {
     let only =
         |name: &str| translated_in("/Procfile", "a: x\nb: x\nrelease: x", &|context| context.only = vec![name.into()]);
     let units = only("b").unwrap().1;
@@ -264,7 +264,7 @@ fn output_goes_where_the_file_says() {
 }
 
 #[test]
-fn a_setting_that_changes_its_meaning_is_named() {
+fn a_setting_that_changes_its_meaning_gets_a_note() {
     let (plan, _) =
         program("command=x\nstartsecs=0\nstopsignal=3\nstopwaitsecs=0\numask=2\n[supervisord]\nnodaemon=true");
     assert!(plan.notes().next().is_none());
@@ -311,7 +311,7 @@ fn sections_may_be_appended_to_the_missing_file_of_the_package() {
 }
 
 #[test]
-fn a_mistake_has_its_place_and_its_cause() {
+fn an_error_names_its_file_line_and_cause() {
     for (path, text, cause) in [
         ("/s", "[program:a]\ncommand=%(ENV_NO)s", "NO is not set"),
         ("/s", "[program:a]\ncommand=date +%F", "%%"),
@@ -415,7 +415,7 @@ fn an_update_of_one_group_leaves_the_others() {
 }
 
 #[test]
-fn a_guess_or_a_skipped_line_is_named() {
+fn a_guess_or_a_skipped_line_gets_a_note() {
     for (path, text, word) in [
         ("/crontab", "@daily www /data", "taken for a user"),
         ("/crontab", "@daily app /bin/x", "neither a user"),

@@ -317,7 +317,10 @@ pub(crate) struct LogsArgs {
 
 /// Parses the `arguments` after the program's name. The error says what is wrong with them.
 pub(crate) fn parse(arguments: Vec<OsString>) -> Result<Invocation<Command>, String> {
-    health_check(&arguments).map_or_else(|| cli::parse(arguments), |command| Ok(Invocation::Run(command)))
+    match health_check(&arguments) {
+        Some(command) => Ok(Invocation::Run(command)),
+        None => cli::parse(arguments),
+    }
 }
 
 /// Recognises `status [UNIT...]` without options. Container engines run it every few seconds, and clap would add a

@@ -113,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_text_is_the_same_in_every_encoding_that_names_itself() {
+    fn utf8_and_utf16_are_decoded_with_or_without_a_byte_order_mark() {
         let text = "[unit.ä]\n𝄞 = 1\n";
         let units: Vec<u16> = text.encode_utf16().collect();
         let little: Vec<u8> = units.iter().flat_map(|unit| unit.to_le_bytes()).collect();
@@ -130,11 +130,11 @@ mod tests {
             assert_eq!(decode(bytes).as_deref(), Ok(text), "{bytes:?}");
 
             let mut own = [bytes, &[0]].concat();
-            let mut more = Vec::new();
-            let allocate = &mut more;
+            let mut spare = Vec::new();
+            let buffer = &mut spare;
             let decoded = in_place(&mut own, move |size| {
-                allocate.resize(size, 0);
-                Ok::<_, ()>(&mut allocate[..])
+                buffer.resize(size, 0);
+                Ok::<_, ()>(&mut buffer[..])
             });
             assert_eq!(decoded.as_deref(), Ok([text.as_bytes(), &[0]].concat().as_slice()), "{bytes:?}");
         }
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn an_old_code_page_is_named_with_its_line() {
+    fn invalid_utf8_is_reported_with_its_line_and_byte() {
         let foreign = decode(b"a\nb = \"caf\xe9\"\n").unwrap_err();
         assert_eq!(
             foreign.to_string(),

@@ -19,7 +19,9 @@ pub fn matches_pattern_by(mut pattern: &str, mut name: &str, is_same: fn(char, c
         if let Some(after) = pattern.strip_prefix('*') {
             retry = Some((pattern, rest));
             pattern = after;
-        } else if let Some(next) = after_match(pattern, letter, is_same).zip(Some(rest)).or_else(|| retry.take()) {
+        } else if let Some(after) = after_match(pattern, letter, is_same) {
+            (pattern, name) = (after, rest);
+        } else if let Some(next) = retry.take() {
             (pattern, name) = next;
         } else {
             return false;
@@ -49,7 +51,7 @@ fn after_match(pattern: &str, letter: char, is_same: fn(char, char) -> bool) -> 
             set = more;
         }
         let is_negated = members.len() != rest.len();
-        return after.get(1..).filter(|_| is_member != is_negated);
+        return if is_member == is_negated { None } else { after.get(1..) };
     }
     (first == '?' || is_same(first, letter)).then_some(rest)
 }

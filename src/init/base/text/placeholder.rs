@@ -14,25 +14,26 @@ pub fn variable(text: &str) -> Option<&str> {
 pub fn variable_length(text: &str) -> Option<usize> {
     let rest = text.strip_prefix('$')?;
     let bare = rest.strip_prefix('{').unwrap_or(rest);
-    let letter = |letter: char| letter.is_ascii_uppercase() || letter.is_ascii_digit() || letter == '_';
-    let name_length = bare.find(|other| !letter(other)).unwrap_or(bare.len());
+    let is_in_name = |letter: char| letter.is_ascii_uppercase() || letter.is_ascii_digit() || letter == '_';
+    let name_length = bare.find(|letter| !is_in_name(letter)).unwrap_or(bare.len());
     let has_name = name_length > 0 && !bare.starts_with(|first: char| first.is_ascii_digit());
 
-    let is_without_brace = bare.len() == rest.len();
-    match (has_name, is_without_brace) {
-        (false, _) => None,
-        (true, true) if bare.get(name_length..)?.starts_with(|next: char| next.is_ascii_lowercase()) => None,
-        (true, true) => Some(1 + name_length),
-        (true, false) => {
-            // A default may follow, as in `${PORT:-80}`.
-            let end = bare
-                .get(name_length..)
-                .filter(|rest| rest.starts_with(['}', ':', '-']))?
-                .bytes()
-                .take(MAX_DEFAULT_BYTES)
-                .position(|byte| byte == b'}')?;
-            // The 3 counts `$`, `{` and `}`.
-            Some(3 + name_length + end)
-        }
+    if !has_name {
+        return None;
     }
+
+    let after_name = bare.get(name_length..)?;
+    let has_brace = bare.len() != rest.len();
+    if !has_brace {
+        let continues_in_lower_case = after_name.starts_with(|next: char| next.is_ascii_lowercase());
+        return if continues_in_lower_case { None } else { Some(1 + name_length) };
+    }
+
+    // A default may follow, as in `${PORT:-80}`.
+    if !after_name.starts_with(['}', ':', '-']) {
+        return None;
+    }
+    let default_length = after_name.bytes().take(MAX_DEFAULT_BYTES).position(|byte| byte == b'}')?;
+    // The 3 counts `$`, `{` and `}`.
+    Some(3 + name_length + default_length)
 }

@@ -116,12 +116,7 @@ fn include(ini: &mut Ini, directory: &str, host: &Host<'_>, plan: &mut Plan) -> 
 
     for pattern in patterns.split_whitespace().map(|pattern| join(directory, pattern)) {
         let paths = host.glob(&pattern);
-        // A pattern without a match gets a note, except in two usual cases: its directory is empty, as a new conf.d is,
-        // or its directory is itself a pattern, for directories that come later.
-        if paths.is_empty()
-            && !is_pattern(parent(&pattern))
-            && (!is_pattern(&pattern) || (host.list)(parent(&pattern)).is_none_or(|all| !all.is_empty()))
-        {
+        if paths.is_empty() && !may_match_nothing(&pattern, host) {
             plan.note("[include]", &format!("no file matches {pattern}"));
         }
         for path in paths.iter().filter(|path| (host.list)(path).is_none()) {
@@ -134,6 +129,13 @@ fn include(ini: &mut Ini, directory: &str, host: &Host<'_>, plan: &mut Plan) -> 
     }
     ini.sections.retain(|section| section.name != "include");
     Ok(())
+}
+
+/// Whether it is usual that `pattern` has no match: its directory is itself a pattern, for directories that come later,
+/// or it has a wildcard and its directory is empty, as a new `conf.d` is.
+fn may_match_nothing(pattern: &str, host: &Host<'_>) -> bool {
+    let directory = parent(pattern);
+    is_pattern(directory) || (is_pattern(pattern) && (host.list)(directory).is_some_and(|names| names.is_empty()))
 }
 
 /// Reads the settings for PID 1 itself. Returns the context in which it starts the programs.

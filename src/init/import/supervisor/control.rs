@@ -289,5 +289,8 @@ pub fn with_groups(old: &Plan, new: &Plan, groups: &[&str]) -> Plan {
 
 /// Parses the name or the number of a signal.
 pub fn parse_signal(text: &str) -> Option<Signal> {
-    signal::parse(&text.parse::<u8>().map_or_else(|_| text.to_owned(), |number| signal::name(Signal(number.into()))))
+    match text.parse::<u8>() {
+        Ok(number) => signal::parse(&signal::name(Signal(number.into()))),
+        Err(_) => signal::parse(text),
+    }
 }

@@ -141,11 +141,12 @@ impl Run {
 
             let current_pid = if later.is_empty() { unit.pid } else { None };
             self.pid = entries.iter().find_map(|entry| entry.pid).or(current_pid).unwrap_or(self.pid);
-            // The status says only whether the last start has failed. A later exit has replaced the verdict on this
-            // run.
-            let has_failed = (!later.iter().copied().flatten().any(is_exit)).then_some(unit.failed_starts.is_some());
+            // The status says only whether the last start has failed. After a later exit, that is unknown for this run.
+            let has_later_exit = later.iter().copied().flatten().any(is_exit);
+            let has_failed = if has_later_exit { None } else { Some(unit.failed_starts.is_some()) };
             // The status has the last two exits. A later run that is still going on has none yet.
-            let is_last_exit = later.len() <= usize::from(unit.pid.is_some() || unit.state == UnitState::Starting);
+            let is_running = unit.pid.is_some() || unit.state == UnitState::Starting;
+            let is_last_exit = later.is_empty() || (later.len() == 1 && is_running);
             let exit = if is_last_exit { unit.last_exit } else { unit.previous_exit };
             for (at, state) in self.states(process.program, entries, has_failed, now) {
                 if !self.reported.contains(&state) {

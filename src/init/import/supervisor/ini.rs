@@ -110,6 +110,7 @@ impl Ini {
 /// Cuts `line` at a `;` or `#` that follows a blank, even in quotes. Like Python, it tries the first `;` and the first
 /// `#`, then the second of each, and so on. So the cut is not always at the leftmost sign.
 fn without_comment(line: &str) -> &str {
+    // The first occurrence of `sign` that begins a comment: its number among the occurrences, and its offset.
     let start = |sign: char| {
         let mut positions = line.match_indices(sign).map(|(at, _)| at).enumerate();
         positions.find(|(_, at)| line[..*at].chars().next_back().is_none_or(char::is_whitespace))

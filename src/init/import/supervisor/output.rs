@@ -45,9 +45,10 @@ pub fn translate(
     // A unit has either the pipe to `logd` or the container's output. It gets the latter if a stream is written
     // directly, or if `initctl log-files` handles all of its output.
     let helper = shared.host.context.helper.as_ref();
-    program.has_no_log = sinks.iter().any(|sink| matches!(sink, Sink::Stream(_)))
-        || helper.is_some()
-            && (plan.server.level == Level::Debug || !sinks.iter().any(|sink| matches!(sink, Sink::Automatic(_))));
+    let has_stream = sinks.iter().any(|sink| matches!(sink, Sink::Stream(_)));
+    let has_automatic_log = sinks.iter().any(|sink| matches!(sink, Sink::Automatic(_)));
+    let helper_handles_all = helper.is_some() && (plan.server.level == Level::Debug || !has_automatic_log);
+    program.has_no_log = has_stream || helper_handles_all;
     if program.has_no_log {
         program.set_text("log", "inherit");
     } else if let Some(keys) = sinks.iter().find_map(|sink| match sink {

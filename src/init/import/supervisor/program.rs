@@ -55,12 +55,9 @@ pub fn translate(
     let mut processes = BTreeMap::new();
     for number in first..first.saturating_add(count.into()) {
         settings.define("process_num", &number.to_string());
-        let process = process(
-            settings.clone(),
-            Program { priority: Some(priority), own_priority, pool: pool.clone(), ..Program::new(group, &name) },
-            shared,
-            plan,
-        )?;
+        let program =
+            Program { priority: Some(priority), own_priority, pool: pool.clone(), ..Program::new(group, &name) };
+        let process = complete_process(settings.clone(), program, shared, plan)?;
         if processes.insert(process.name.clone(), process).is_some() {
             let text = "each of the numprocs needs its own name; write process_name=%(program_name)s_%(process_num)02d";
             return Err(settings.mistake("process_name", text));
@@ -80,11 +77,12 @@ pub fn other_user(settings: &Settings<'_>, host: &Host<'_>, plan: &mut Plan) -> 
     let Some(name) = settings.text("user")?.filter(|name| *name != current_uid.to_string()) else { return Ok(None) };
     let unknown = || settings.mistake("user", format!("/etc/passwd has no user {name:?}; add the user to the image"));
     let user = host.user(&name).ok_or_else(unknown)?;
-    Ok(plan.change_of_user(&settings.header(), current_uid, user.uid).map(|_| user))
+    let changes_user = plan.change_of_user(&settings.header(), current_uid, user.uid).is_some();
+    Ok(changes_user.then_some(user))
 }
 
 /// Completes `program` as one process of the section.
-fn process(
+fn complete_process(
     mut settings: Settings<'_>,
     mut program: Program,
     shared: &Shared<'_>,

@@ -104,7 +104,11 @@ fn read(value: Node<'_, '_>) -> Option<Value> {
     }
     let typed = value.first_element_child().unwrap_or(value);
     let text = typed.text().unwrap_or_default();
-    let member = |member| Some((child(member, "name")?.text()?.to_owned(), read(child(member, "value")?)?));
+    let member = |member| {
+        let name = child(member, "name")?.text()?;
+        let value = read(child(member, "value")?)?;
+        Some((name.to_owned(), value))
+    };
     match typed.tag_name().name() {
         "value" | "string" => Some(text.into()),
         "int" | "i4" | "i8" => text.trim().parse::<i64>().ok().map(Value::from),

@@ -45,15 +45,14 @@ pub(crate) fn check(root: &Path, table: &Table, report: &mut dyn FnMut(Level, St
 
         let Findings { mistakes, warnings } = validate(bytes);
         are_valid &= mistakes.is_empty();
-        warnings
-            .iter()
-            .take(MAX_REPORTED_LINES)
-            .for_each(|warning| report(Level::Warn, format!("{subject}: {warning}")));
-        mistakes
-            .iter()
-            .take(MAX_REPORTED_LINES)
-            .for_each(|mistake| report(Level::Error, format!("unable to read {subject}: {mistake}")));
-        if let Some(more @ 1..) = mistakes.len().checked_sub(MAX_REPORTED_LINES) {
+        for warning in warnings.iter().take(MAX_REPORTED_LINES) {
+            report(Level::Warn, format!("{subject}: {warning}"));
+        }
+        for mistake in mistakes.iter().take(MAX_REPORTED_LINES) {
+            report(Level::Error, format!("unable to read {subject}: {mistake}"));
+        }
+        if mistakes.len() > MAX_REPORTED_LINES {
+            let more = mistakes.len() - MAX_REPORTED_LINES;
             report(Level::Error, format!("unable to read {subject}: {more} more lines are wrong"));
         }
     }

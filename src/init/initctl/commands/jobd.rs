@@ -140,7 +140,7 @@ impl Daemon {
             start(self.jobs.due(now, &offset), status, document);
         }
         self.store();
-        document.and_then(|_| self.jobs.next(&offset))
+        if document.is_some() { self.jobs.next(&offset) } else { None }
     }
 
     /// During a shutdown, waits for the running jobs with `catch-up` that can still finish, and records their ends.
@@ -207,8 +207,9 @@ impl Daemon {
         let handled = self.jobs.kept();
         if handled != self.stored
             && let Err(error) = store_state(&handled)
-            && !std::mem::replace(&mut self.is_store_error_logged, true)
+            && !self.is_store_error_logged
         {
+            self.is_store_error_logged = true;
             warn!(
                 "unable to write {STATE_PATH}: {}; catch-up does not work until /var/lib/cluster-os is a volume that \
                  this user may write to",
@@ -265,7 +266,7 @@ fn uptime_secs(status: &Status) -> i64 {
 
 /// The number of times that `unit` has started.
 fn starts(unit: &UnitStatus) -> u32 {
-    unit.last_start.map_or(0, |_| unit.restarts.saturating_add(1))
+    if unit.last_start.is_some() { unit.restarts.saturating_add(1) } else { 0 }
 }
 
 /// The jobs in `status`. `ignoring_sigterm` names those that ignore SIGTERM, so their exit 0 during a shutdown is a
@@ -359,7 +360,9 @@ fn load_state() -> BTreeMap<String, i64> {
 /// Replaces [`STATE_PATH`] atomically.
 fn store_state(handled: &BTreeMap<String, i64>) -> io::Result<()> {
     let path = Path::new(STATE_PATH);
-    path.parent().map_or(Ok(()), fs::create_dir_all)?;
+    if let Some(directory) = path.parent() {
+        fs::create_dir_all(directory)?;
+    }
     let new = path.with_extension("new");
     // An earlier container may have left this file under another uid.
     let _ = fs::remove_file(&new);

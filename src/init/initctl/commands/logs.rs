@@ -74,7 +74,12 @@ pub(crate) fn run(options: LogOptions) -> Result<u8, Error> {
         let _ = setrlimit(Resource::RLIMIT_NOFILE, hard, hard);
     }
     let mut printer = Printer::open(options)?;
-    if printer.options.previous { printer.previous() } else { printer.run() }.map(|()| OK)
+    if printer.options.previous {
+        printer.previous()?;
+    } else {
+        printer.run()?;
+    }
+    Ok(OK)
 }
 
 /// A running `logs` command: its options, its open files and its output buffer.
@@ -287,7 +292,10 @@ impl Printer {
                 first = Some((time, index));
             }
         }
-        Ok(first.and_then(|(_, index)| Some((index, self.log_readers.get_mut(index)?.take()?))))
+
+        let Some((_, index)) = first else { return Ok(None) };
+        let entry = self.log_readers.get_mut(index).and_then(LogReader::take);
+        Ok(entry.map(|entry| (index, entry)))
     }
 
     /// Appends a line of the reader `index` to the output buffer, and writes the buffer if it is full.
@@ -372,7 +380,9 @@ impl Printer {
             for name in names {
                 if self.log_readers.iter().all(|log_reader| log_reader.name != name) {
                     let log_reader = LogReader::open(&self.files, &name).map_err(|cause| self.unable(&cause))?;
-                    self.log_readers.extend(Some(log_reader).filter(|log_reader| !log_reader.is_empty()));
+                    if !log_reader.is_empty() {
+                        self.log_readers.push(log_reader);
+                    }
                 }
             }
         }

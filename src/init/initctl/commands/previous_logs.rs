@@ -121,9 +121,9 @@ fn last_start(history: &[HistoryEntry]) -> Option<Vec<u8>> {
     let (before, after) = history.split_at(last);
     let start = after.first()?.at;
     // If the unit did not run right before this start, its earlier lines were complete when it stopped running.
-    let waited = before.iter().rev().take_while(|passage| !RUNNING.contains(&passage.state));
-    let end = waited.last().map_or(start, |passage| passage.at);
-    Some(stamp(start.max(end + MAX_LINE_DELAY_MS)).into_bytes())
+    let idle_entries = before.iter().rev().take_while(|entry| !RUNNING.contains(&entry.state));
+    let stopped_at = idle_entries.last().map_or(start, |earliest| earliest.at);
+    Some(stamp(start.max(stopped_at + MAX_LINE_DELAY_MS)).into_bytes())
 }
 
 /// Takes the lines with a timestamp before `end` from `log_reader`, or all without `end`. Returns the last `count`.

@@ -211,8 +211,8 @@ impl<'a> PendingRequests<'a> {
                 None => unit.state.to_string(),
             });
 
-            let has_unread = outcome(self.options.operation, name, *before, status) == Outcome::Sent;
-            if has_unread {
+            let is_unread = outcome(self.options.operation, name, *before, status) == Outcome::Sent;
+            if is_unread {
                 error!("unable to {word} {name}: no answer within {}; PID 1 may still do it", short(timeout));
                 self.code = self.code.max(UNAVAILABLE);
             } else {
@@ -229,11 +229,12 @@ impl<'a> PendingRequests<'a> {
 
 /// Whether a start had no effect, because `unit` was done before and still is.
 fn stayed_done(operation: Operation, unit: &str, before: &Status, now: &Status) -> bool {
-    let found = |status: &Status| {
+    let restarts_if_done = |status: &Status| {
         let unit = status.units.iter().find(|known| known.name == unit && known.state == UnitState::Done)?;
         Some(unit.restarts)
     };
-    operation == Operation::Start && found(before).is_some_and(|restarts| found(now) == Some(restarts))
+    operation == Operation::Start
+        && restarts_if_done(before).is_some_and(|restarts| restarts_if_done(now) == Some(restarts))
 }
 
 /// Whether PID 1 has accepted the request for `unit`, and the start or the `stop` command has failed.

@@ -100,11 +100,11 @@ fn show(parsed: &ParsedStatus, options: &StatusOptions) -> Result<u8, Error> {
     let units = &parsed.status.units;
     let are_all_well = units.iter().all(|unit| unit.off() || unit.well());
     let are_named_well = options.units.iter().all(|name| units.iter().any(|unit| unit.name == *name && unit.well()));
-    Ok(match (options.units.as_slice(), are_all_well, are_named_well) {
-        ([], true, _) | ([_, ..], _, true) => OK,
-        ([], false, _) => FAILURE,
-        ([_, ..], _, false) => UNIT_DOWN,
-    })
+    if options.units.is_empty() {
+        Ok(if are_all_well { OK } else { FAILURE })
+    } else {
+        Ok(if are_named_well { OK } else { UNIT_DOWN })
+    }
 }
 
 impl StatusOptions {

@@ -47,36 +47,30 @@ pub fn format_time(millis: u64) -> String {
 /// Formats a duration in milliseconds in its two largest units: `5min 3s`, `1 day 2h`.
 pub fn format_duration(millis: u64) -> String {
     let long = |count: u64, name: &str| format!("{count} {name}{}", if count == 1 { "" } else { "s" });
-    // The largest unit, and the count and the text of the next smaller one.
-    let (first, rest) = match millis {
-        YEAR_MS.. => (
-            long(millis / YEAR_MS, "year"),
-            Some((millis % YEAR_MS / MONTH_MS, long(millis % YEAR_MS / MONTH_MS, "month"))),
-        ),
-        MONTH_MS.. => (
-            long(millis / MONTH_MS, "month"),
-            Some((millis % MONTH_MS / DAY_MS, long(millis % MONTH_MS / DAY_MS, "day"))),
-        ),
-        WEEK_MS.. => {
-            (long(millis / WEEK_MS, "week"), Some((millis % WEEK_MS / DAY_MS, long(millis % WEEK_MS / DAY_MS, "day"))))
-        }
-        DAY_MS.. => {
-            (long(millis / DAY_MS, "day"), Some((millis % DAY_MS / HOUR_MS, format!("{}h", millis % DAY_MS / HOUR_MS))))
-        }
-        HOUR_MS.. => (
-            format!("{}h", millis / HOUR_MS),
-            Some((millis % HOUR_MS / MINUTE_MS, format!("{}min", millis % HOUR_MS / MINUTE_MS))),
-        ),
-        MINUTE_MS.. => (
-            format!("{}min", millis / MINUTE_MS),
-            Some((millis % MINUTE_MS / SECOND_MS, format!("{}s", millis % MINUTE_MS / SECOND_MS))),
-        ),
-        SECOND_MS.. => (format!("{}s", millis / SECOND_MS), None),
-        _ => (format!("{millis}ms"), None),
+    let format_count = |count: u64, unit: u64| match unit {
+        YEAR_MS => long(count, "year"),
+        MONTH_MS => long(count, "month"),
+        WEEK_MS => long(count, "week"),
+        DAY_MS => long(count, "day"),
+        HOUR_MS => format!("{count}h"),
+        MINUTE_MS => format!("{count}min"),
+        _ => format!("{count}s"),
     };
-    match rest {
-        Some((count, rest)) if count > 0 => format!("{first} {rest}"),
-        _ => first,
+
+    let (large_unit, small_unit) = match millis {
+        YEAR_MS.. => (YEAR_MS, MONTH_MS),
+        MONTH_MS.. => (MONTH_MS, DAY_MS),
+        WEEK_MS.. => (WEEK_MS, DAY_MS),
+        DAY_MS.. => (DAY_MS, HOUR_MS),
+        HOUR_MS.. => (HOUR_MS, MINUTE_MS),
+        MINUTE_MS.. => (MINUTE_MS, SECOND_MS),
+        SECOND_MS.. => return format_count(millis / SECOND_MS, SECOND_MS),
+        _ => return format!("{millis}ms"),
+    };
+    let first = format_count(millis / large_unit, large_unit);
+    match millis % large_unit / small_unit {
+        0 => first,
+        count => format!("{first} {}", format_count(count, small_unit)),
     }
 }
 

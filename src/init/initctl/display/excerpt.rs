@@ -51,7 +51,9 @@ pub fn excerpt(text: &str, name: &str) -> Option<String> {
             LineOwner::None if bare => between.push(text),
             LineOwner::None | LineOwner::Other => {
                 between.clear();
-                before = before.map(|_| LineOwner::Other);
+                if before.is_some() {
+                    before = Some(LineOwner::Other);
+                }
             }
             LineOwner::Requested => {
                 if before != Some(LineOwner::Requested) {
@@ -71,7 +73,7 @@ pub fn excerpt(text: &str, name: &str) -> Option<String> {
         }
     }
 
-    before.map(|_| out)
+    before.is_some().then_some(out)
 }
 
 /// The unit to which a line belongs: the requested one, another, or none. A line of several units belongs to the

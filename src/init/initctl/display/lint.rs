@@ -254,9 +254,11 @@ const REDIRECTIONS: [&str; 8] = ["&>", "2>", "2>&1", "2>>", "<", ">", ">&2", ">>
 /// The first of these operators among the arguments of `argv`.
 fn operator(argv: &[String]) -> Option<&str> {
     // `find` ends the command of its -exec with `;`.
-    let find = |word: &str| word == ";" && argv.iter().any(|word| word.starts_with("-exec") || word.starts_with("-ok"));
-    let known = |word: &&str| (SEPARATORS.contains(word) || REDIRECTIONS.contains(word)) && !find(word);
-    argv.iter().skip(1).map(String::as_str).find(known)
+    let ends_find_command =
+        |word: &str| word == ";" && argv.iter().any(|word| word.starts_with("-exec") || word.starts_with("-ok"));
+    let is_operator =
+        |word: &&str| (SEPARATORS.contains(word) || REDIRECTIONS.contains(word)) && !ends_find_command(word);
+    argv.iter().skip(1).map(String::as_str).find(is_operator)
 }
 
 /// A shell script that runs `argv` with their variables expanded. If it is a single command, `exec` replaces the
@@ -296,7 +298,7 @@ mod tests {
     use super::lint;
 
     #[test]
-    fn a_slip_gets_advice_that_keeps_its_meaning() {
+    fn shell_syntax_and_variables_get_the_expected_warning() {
         for (keys, expected) in [
             ("['x', '${P:-80}', '&&', 'y']", Some(r#""x \"${P:-80}\" && y""#)),
             ("['A=a b', 'x', '$Y']", Some(r#""A='a b' x \"$Y\"""#)),

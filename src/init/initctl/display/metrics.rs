@@ -19,7 +19,11 @@ pub const METRICS: &[Metric] = &[
         kind: "gauge",
         help: "Whether the unit is up, done or skipped. A failed job has 0. Switched-off units are not listed.",
         value: |unit| {
-            (unit.settled() || !unit.off()).then(|| u8::from(unit.settled() && !is_failing_job(unit)).to_string())
+            if unit.off() && !unit.settled() {
+                return None;
+            }
+            let is_up = unit.settled() && !is_failing_job(unit);
+            Some(u8::from(is_up).to_string())
         },
     },
     Metric {
@@ -122,8 +126,10 @@ fn usage_field(unit: &UnitStatus, field: fn(&Usage) -> Option<u64>) -> Option<u6
 
 /// When the running process started, or a job last ran.
 fn started(unit: &UnitStatus) -> Option<u64> {
-    let last = || unit.history.iter().rev().find(|passage| passage.state == UnitState::Starting).map(|last| last.at);
-    unit.last_start.or_else(|| unit.pid.and_then(|_| last()))
+    if unit.last_start.is_some() || unit.pid.is_none() {
+        return unit.last_start;
+    }
+    unit.history.iter().rfind(|entry| entry.state == UnitState::Starting).map(|entry| entry.at)
 }
 
 /// The exit code as in a shell, with 128 + N for signal N; `None` if it is not known.

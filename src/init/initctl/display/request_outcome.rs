@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals_and_ends() {
+    fn a_shutdown_a_removed_unit_or_a_refusal_fails_the_request() {
         let failed = |why: &str| Outcome::Failed(why.to_owned());
         let mut status = status("waiting", None, 3);
         status.goal = Some("exit".into());
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn a_oneshot_that_was_not_undone_is_no_success() {
+    fn a_stop_fails_if_the_stop_command_failed() {
         let mut status = status("off", None, 1);
         status.units[0].stop_failed = Some("it exited with status 1".into());
         let why = "it is off, but its stop command failed: it exited with status 1";

@@ -62,8 +62,8 @@ fn hidden(status: &Status, available: usize) -> BTreeSet<usize> {
     if status.units.len() <= available {
         return BTreeSet::new();
     }
-    let well = |index: &usize| status.units.get(*index).is_some_and(|unit| unit.settled() || unit.off());
-    let (well, others): (Vec<usize>, Vec<usize>) = (0..status.units.len()).rev().partition(well);
+    let is_well = |index: &usize| status.units.get(*index).is_some_and(|unit| unit.settled() || unit.off());
+    let (well, others): (Vec<usize>, Vec<usize>) = (0..status.units.len()).rev().partition(is_well);
     well.into_iter().chain(others).take(status.units.len() - available.saturating_sub(1)).collect()
 }
 
@@ -91,11 +91,11 @@ pub fn coloured(text: &str, state: UnitState) -> String {
 
 /// Removes columns and reduces the widths of UNIT and WHY until the table fits into `limit` columns.
 fn fit(mut columns: Vec<Column>, limit: usize) -> Vec<Column> {
+    let is_elastic = |column: &Column| [NAME, WHY].contains(&column.header);
+    let min_width =
+        |column: &Column| if is_elastic(column) { column.width.min(MIN_READABLE_COLUMNS) } else { column.width };
     for spare in [RESTARTS, PID, SINCE] {
-        if total(&columns, |column| {
-            if [NAME, WHY].contains(&column.header) { column.width.min(MIN_READABLE_COLUMNS) } else { column.width }
-        }) <= limit
-        {
+        if total(&columns, min_width) <= limit {
             break;
         }
         columns.retain(|column| column.header != spare);
@@ -104,8 +104,8 @@ fn fit(mut columns: Vec<Column>, limit: usize) -> Vec<Column> {
     let natural = |name: &str| columns.iter().find(|column| column.header == name).map_or(0, |column| column.width);
     let name = natural(NAME);
     let why = natural(WHY);
-    let available = limit
-        .saturating_sub(total(&columns, |column| if [NAME, WHY].contains(&column.header) { 0 } else { column.width }));
+    let fixed_width = total(&columns, |column| if is_elastic(column) { 0 } else { column.width });
+    let available = limit.saturating_sub(fixed_width);
 
     if name + why > available {
         // WHY gets what UNIT leaves, but at least half of the space.

@@ -25,11 +25,11 @@ struct Page {
 /// states are coloured for a terminal.
 pub fn detail(status: &Status, unit: &UnitStatus, limit: usize, colours: bool) -> String {
     let state = unit.state_word();
-    let coloured = if colours { coloured(state, unit.state) } else { state.to_owned() };
+    let shown_state = if colours { coloured(state, unit.state) } else { state.to_owned() };
     let mut page = Page { text: String::new(), limit };
 
     let elapsed = short(Duration::from_millis(status.written.saturating_sub(unit.since)));
-    page.text.push_str(&format!("{}: {coloured} for {elapsed}\n", printable(&unit.name)));
+    page.text.push_str(&format!("{}: {shown_state} for {elapsed}\n", printable(&unit.name)));
     page.optional_line("description", Some(unit.description.as_str()).filter(|text| !text.is_empty()));
     page.line("since", &timestamp(unit.since));
     page.optional_line("why", unit.why.as_deref());
@@ -118,8 +118,8 @@ impl Page {
         }
         let text = wrap_words(why.split(' ').filter(|word| !word.is_empty()), self.limit, &first, &rest);
         let state = entry.state.word();
-        let coloured = if colours { text.replacen(state, &coloured(state, entry.state), 1) } else { text };
-        self.text.push_str(&coloured);
+        let text = if colours { text.replacen(state, &coloured(state, entry.state), 1) } else { text };
+        self.text.push_str(&text);
     }
 }
 

@@ -252,7 +252,7 @@ mod tests {
     use units::unit::UnitState;
 
     #[test]
-    fn a_unit_that_ends_again_and_again_fails() {
+    fn a_unit_counts_as_failing_while_it_is_down_or_has_just_crashed() {
         let passage =
             |state: &&str| HistoryEntry { state: UnitState::named(state).unwrap(), ..HistoryEntry::default() };
         let unit = |history: &[&str]| UnitStatus {

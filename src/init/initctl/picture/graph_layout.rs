@@ -135,10 +135,11 @@ fn arrange(vertices: &mut [Vertex], layers: &mut [Vec<usize>]) {
 
     for sweep in 0..SWEEPS * 2 {
         let forward = sweep % 2 == 0;
+        let side = if forward { Side::Before } else { Side::After };
         for index in 0..layers.len() {
             let layer = &mut layers[if forward { index } else { layers.len() - 1 - index }];
             let targets: Vec<(usize, f64)> =
-                layer.iter().map(|vertex| (*vertex, barycentre(vertices, *vertex, Some(forward)))).collect();
+                layer.iter().map(|vertex| (*vertex, barycentre(vertices, *vertex, side))).collect();
 
             if sweep < SWEEPS {
                 let mut targets = targets;
@@ -146,21 +147,28 @@ fn arrange(vertices: &mut [Vertex], layers: &mut [Vec<usize>]) {
                 *layer = targets.into_iter().map(|(vertex, _)| vertex).collect();
                 stack(vertices, layer);
             } else {
-                let targets: Vec<f64> = layer.iter().map(|vertex| barycentre(vertices, *vertex, None)).collect();
+                let targets: Vec<f64> = layer.iter().map(|vertex| barycentre(vertices, *vertex, Side::Both)).collect();
                 position_near(vertices, layer, &targets);
             }
         }
     }
 }
 
-/// The average height of the neighbours of a vertex: those in the layer before (`Some(true)`), in the layer after
-/// (`Some(false)`), or in both (`None`).
-fn barycentre(vertices: &[Vertex], vertex: usize, before: Option<bool>) -> f64 {
+/// The adjacent layers in which the neighbours of a vertex count.
+#[derive(Clone, Copy)]
+enum Side {
+    Before,
+    After,
+    Both,
+}
+
+/// The average height of the neighbours of a vertex on this `side`, or its own height if it has none.
+fn barycentre(vertices: &[Vertex], vertex: usize, side: Side) -> f64 {
     let this = &vertices[vertex];
-    let near: Vec<usize> = match before {
-        Some(true) => this.before.clone(),
-        Some(false) => this.after.clone(),
-        None => this.before.iter().chain(&this.after).copied().collect(),
+    let near: Vec<usize> = match side {
+        Side::Before => this.before.clone(),
+        Side::After => this.after.clone(),
+        Side::Both => this.before.iter().chain(&this.after).copied().collect(),
     };
     if near.is_empty() { this.y } else { near.iter().map(|near| vertices[*near].y).sum::<f64>() / near.len() as f64 }
 }
@@ -176,32 +184,48 @@ fn stack(vertices: &mut [Vertex], layer: &[usize]) {
     position_near(vertices, layer, &targets);
 }
 
+/// Adjacent vertices of a layer that would overlap, and so are moved as a whole.
+struct Group {
+    members: Vec<usize>,
+    /// The distance from the first member to the last.
+    extent: f64,
+    /// The sum of the heights that the members want for the first one.
+    wanted_sum: f64,
+}
+
+impl Group {
+    /// The height of the first member.
+    fn top(&self) -> f64 {
+        self.wanted_sum / self.members.len() as f64
+    }
+}
+
 /// Places the vertices of a layer as near to the heights in `targets` as their order and distances allow.
 fn position_near(vertices: &mut [Vertex], layer: &[usize], targets: &[f64]) {
-    // Vertices that would overlap form a group, which is moved as a whole.
-    let mut groups: Vec<(Vec<usize>, f64, f64)> = Vec::new();
+    let mut groups: Vec<Group> = Vec::new();
     for (vertex, target) in layer.iter().zip(targets) {
-        // The vertices, the distance from the first to the last, and the sum of the heights that they want for the
-        // first.
-        let mut group = (vec![*vertex], 0.0, *target);
-        while let Some((members, last, sum)) = groups.pop() {
-            let start = |members: &[usize], sum: f64| sum / members.len() as f64;
-            let gap = last + min_distance(vertices, members[members.len() - 1], group.0[0]);
-            // The group above leaves enough room. Otherwise the two are merged below.
-            if start(&members, sum) + gap <= start(&group.0, group.2) {
-                groups.push((members, last, sum));
+        let mut group = Group { members: vec![*vertex], extent: 0.0, wanted_sum: *target };
+        while let Some(mut above) = groups.pop() {
+            let lowest_above = above.members[above.members.len() - 1];
+            let offset = above.extent + min_distance(vertices, lowest_above, group.members[0]);
+            let has_room = above.top() + offset <= group.top();
+            if has_room {
+                groups.push(above);
                 break;
             }
 
-            let moved = group.2 - gap * group.0.len() as f64;
-            let joined: Vec<usize> = members.into_iter().chain(group.0).collect();
-            group = (joined, gap + group.1, sum + moved);
+            // The group becomes the lower part of the one above, `offset` below its top.
+            above.wanted_sum += group.wanted_sum - offset * group.members.len() as f64;
+            above.extent = offset + group.extent;
+            above.members.append(&mut group.members);
+            group = above;
         }
         groups.push(group);
     }
 
-    for (members, _, sum) in groups {
-        let mut y = sum / members.len() as f64;
+    for group in groups {
+        let mut y = group.top();
+        let members = &group.members;
         for (index, vertex) in members.iter().enumerate() {
             if let Some(upper) = index.checked_sub(1).and_then(|upper| members.get(upper)) {
                 y += min_distance(vertices, *upper, *vertex);

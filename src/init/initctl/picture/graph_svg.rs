@@ -58,16 +58,15 @@ impl Graph {
 /// The left edge of each layer, and the width of its boxes.
 fn columns(graph: &Graph, layout: &Layout) -> Vec<(f64, f64)> {
     let mut x = MARGIN_PX;
-    (0..layout.layers)
-        .map(|layer| {
-            let inside = graph.nodes.iter().zip(&layout.positions).filter(|(_, (at, _))| *at == layer);
-            let width =
-                inside.map(|(node, _)| text_width(&node.name, FONT_SIZE_PX)).fold(60.0, f64::max) + 2.0 * PADDING_PX;
-            let column = (x, width);
-            x += width + LAYER_GAP_PX;
-            column
-        })
-        .collect()
+    let mut columns = Vec::new();
+    for layer in 0..layout.layers {
+        let inside = graph.nodes.iter().zip(&layout.positions).filter(|(_, (at, _))| *at == layer);
+        let width =
+            inside.map(|(node, _)| text_width(&node.name, FONT_SIZE_PX)).fold(60.0, f64::max) + 2.0 * PADDING_PX;
+        columns.push((x, width));
+        x += width + LAYER_GAP_PX;
+    }
+    columns
 }
 
 /// Draws the box of a unit, with its name and state.

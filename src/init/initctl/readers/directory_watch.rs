@@ -53,9 +53,15 @@ impl Watch {
             | AddWatchFlags::IN_MOVED_FROM
             | AddWatchFlags::IN_MOVED_TO
             | AddWatchFlags::IN_ONLYDIR;
-        let parent = self.inotify.as_ref().zip(directory.parent()).zip(directory.file_name());
-        let parent = parent
-            .and_then(|((inotify, parent), name)| Some((inotify.add_watch(parent, flags).ok()?, name.to_owned())));
+        let parent = if let Some(inotify) = &self.inotify
+            && let Some(path) = directory.parent()
+            && let Some(name) = directory.file_name()
+            && let Ok(descriptor) = inotify.add_watch(path, flags)
+        {
+            Some((descriptor, name.to_owned()))
+        } else {
+            None
+        };
         Watch { parent, ..self }
     }
 
@@ -81,11 +87,11 @@ impl Watch {
         loop {
             match inotify.read_events() {
                 Ok(events) => {
-                    let itself = |event: &InotifyEvent| match &self.parent {
+                    let is_removal = |event: &InotifyEvent| match &self.parent {
                         Some((parent, name)) => event.wd == *parent && event.name.as_ref() == Some(name),
                         None => event.mask.contains(AddWatchFlags::IN_DELETE),
                     };
-                    self.removed.set(self.removed.get() || events.iter().any(itself));
+                    self.removed.set(self.removed.get() || events.iter().any(is_removal));
                 }
                 Err(Errno::EAGAIN) => return Ok(()),
                 Err(Errno::EINTR) => {}

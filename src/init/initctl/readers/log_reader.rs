@@ -1,7 +1,6 @@
 //! Reads the log files of one unit as one sequence of lines, the oldest first: NAME.log.KEEP, ..., NAME.log.1,
 //! NAME.log, and the files that follow. Files are known by inode, so a rotation neither skips nor repeats a line.
 
-use std::cmp::Ordering;
 use std::collections::VecDeque;
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom};
@@ -165,7 +164,10 @@ impl LogReader {
         let mut seen = 0;
         for index in (0..self.files.len()).rev() {
             let Some(open) = self.files.get_mut(index) else { break };
-            let end = open.left.map_or_else(|| open.file.get_ref().metadata().map(|known| known.len()), Ok)?;
+            let end = match open.left {
+                Some(left) => left,
+                None => open.file.get_ref().metadata()?.len(),
+            };
             if let Some(start) = start_of_last(open.file.get_ref(), end, count, &mut seen)? {
                 open.file.seek(SeekFrom::Start(start))?;
                 open.left = open.left.map(|left| left.saturating_sub(start));
@@ -355,9 +357,8 @@ pub(crate) struct TimeRange {
 impl TimeRange {
     /// Whether `time`, in the format of the log files, is within the range.
     pub fn contains(self, time: &[u8]) -> bool {
-        let within =
-            |limit: Option<u64>, past: Ordering| limit.is_none_or(|limit| time.cmp(stamp(limit).as_bytes()) != past);
-        within(self.since, Ordering::Less) && within(self.until, Ordering::Greater)
+        self.since.is_none_or(|since| time >= stamp(since).as_bytes())
+            && self.until.is_none_or(|until| time <= stamp(until).as_bytes())
     }
 }
 
@@ -365,16 +366,20 @@ impl TimeRange {
 /// that suffix names it.
 pub(crate) fn files(target: &Target) -> LogFiles {
     let directory = spare_logs::find(target).unwrap_or_else(|| target.root().join("var/log/cluster-os"));
-    let files = |number| LogFiles { directory: directory.clone(), suffix: start_index::suffix(number) };
-    if !files(2).index().exists() || (target.root.is_some() && target.pid.is_none()) {
-        return files(1);
+    let numbered = |number| LogFiles { directory: directory.clone(), suffix: start_index::suffix(number) };
+    if !numbered(2).index().exists() || (target.root.is_some() && target.pid.is_none()) {
+        return numbered(1);
     }
-    let Ok(namespace) = process::namespace(target.pid) else { return files(1) };
+    let Ok(namespace) = process::namespace(target.pid) else { return numbered(1) };
     let pid = Document::open(target).and_then(|document| document.read()).map_or(1, |parsed| parsed.status.pid);
     let owner = format!("{namespace} {pid}");
-    let present = (1..).map(files).map_while(|files| Some((read_text(&files.index(), libc::O_NOFOLLOW).ok()?, files)));
-    let mut ours = present.filter(|(index, _)| start_index::owner(index.as_bytes()) == Some(&owner));
-    ours.next().map_or_else(|| files(1), |(_, files)| files)
+    for candidate in (1..).map(numbered) {
+        let Ok(index) = read_text(&candidate.index(), libc::O_NOFOLLOW) else { break };
+        if start_index::owner(index.as_bytes()) == Some(&owner) {
+            return candidate;
+        }
+    }
+    numbered(1)
 }
 
 #[cfg(test)]

@@ -36,12 +36,11 @@ pub(crate) enum Owner {
 pub(crate) fn find(target: &Target) -> (PathBuf, Owner) {
     let within = |path: &str| target.root().join(path.trim_start_matches('/'));
     let mut all = directories(within(RUNTIME_DIR));
-    let mut user_directories = user_directories(&within(USER_RUNTIME_DIR_PREFIX));
+    let mut user_directories = list_user_directories(&within(USER_RUNTIME_DIR_PREFIX));
 
     let is_run_in_use = all.iter().any(|(_, owner)| match *owner {
-        Owner::Process(pid) | Owner::Container(pid) => {
-            target.pid.map_or(*owner == Owner::Process(pid), |wanted| wanted == pid)
-        }
+        Owner::Process(pid) => target.pid.is_none_or(|wanted| wanted == pid),
+        Owner::Container(pid) => target.pid == Some(pid),
         _ => false,
     });
 
@@ -49,9 +48,12 @@ pub(crate) fn find(target: &Target) -> (PathBuf, Owner) {
         // `/tmp` may be large, so it is listed only if no PID 1 uses `/run`. Otherwise only this user's directory is
         // tried there: a user's own PID 1 may run below the one that uses `/run`.
         if !is_run_in_use {
-            user_directories.extend(self::user_directories(&within(prefix)));
+            user_directories.extend(list_user_directories(&within(prefix)));
         } else if let user @ 1.. = process::own_user() {
-            user_directories.extend(Some(within(&format!("{prefix}{user}"))).filter(|directory| directory.is_dir()));
+            let own_directory = within(&format!("{prefix}{user}"));
+            if own_directory.is_dir() {
+                user_directories.push(own_directory);
+            }
         }
     }
 
@@ -106,7 +108,7 @@ fn directories(first: PathBuf) -> Vec<(PathBuf, Owner)> {
 }
 
 /// Lists the directories of other users. Their names are the file name of `start`, followed by a uid.
-fn user_directories(start: &Path) -> Vec<PathBuf> {
+fn list_user_directories(start: &Path) -> Vec<PathBuf> {
     let (Some(run), Some(start)) = (start.parent(), start.file_name().and_then(OsStr::to_str)) else {
         return Vec::new();
     };
@@ -135,12 +137,15 @@ fn choose(all: Vec<(PathBuf, Owner)>, wanted: Option<i32>, ancestors: &[i32]) ->
     };
     let first = all.first().cloned();
     let best = all.into_iter().filter_map(|found| Some((rank(&found.1)?, found))).min_by_key(|(rank, _)| *rank);
-    let other = |(directory, owner)| match owner {
+    match (best, first) {
+        (Some((_, found)), _) => found,
         // The owner is not the `wanted` process.
-        Owner::Process(_) | Owner::Container(_) if wanted.is_some() => (directory, Owner::OtherNamespace),
-        owner => (directory, owner),
-    };
-    best.map(|(_, found)| found).or_else(|| first.map(other)).unwrap_or((PathBuf::from(RUNTIME_DIR), Owner::Unknown))
+        (None, Some((directory, Owner::Process(_) | Owner::Container(_)))) if wanted.is_some() => {
+            (directory, Owner::OtherNamespace)
+        }
+        (None, Some(first)) => first,
+        (None, None) => (PathBuf::from(RUNTIME_DIR), Owner::Unknown),
+    }
 }
 
 /// Finds the owner of `directory` by its lock.

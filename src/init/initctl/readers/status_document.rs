@@ -280,7 +280,7 @@ impl Document {
         let pid = self.request_pid(libc::SIGUSR1, what)?;
         let unable = |code, cause: String| Error::new(code, format!("unable to ask process {pid} {what}: {cause}"));
         let refused = |error: io::Error| unable(exit_code(error.raw_os_error()), reason(&error));
-        // An earlier change is no answer.
+        // Consumes an earlier change, so that it is not taken for the answer.
         self.wait_for_change(Some(Duration::ZERO)).map_err(refused)?;
         signal::queue(pid, libc::SIGUSR1, QUIET_STATUS).map_err(|errno| refused(errno.into()))?;
         let end = Instant::now() + RESPONSE_TIMEOUT;
@@ -296,11 +296,11 @@ impl Document {
     /// example because `/run` is full, sends the signal here and returns an error: the outcome is unknown.
     pub fn probe_or_send(&self, signal: i32, what: &str) -> Result<(), Error> {
         let Err(no_answer) = self.refresh() else { return Ok(()) };
-        Err(match self.send_signal(signal, what) {
-            Ok(_) => no_answer
-                .with_hint("the request was sent nevertheless, and the log of PID 1 has the result (is /run full?)"),
-            Err(_) => no_answer.with_hint("nothing was asked"),
-        })
+        let next = match self.send_signal(signal, what) {
+            Ok(()) => "the request was sent nevertheless, and the log of PID 1 has the result (is /run full?)",
+            Err(_) => "nothing was asked",
+        };
+        Err(no_answer.with_hint(next))
     }
 
     /// Starts to watch the document, so that no later change is missed.

@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn one_good_unit_of_many_is_enough() {
+    fn is_active_and_is_failed_succeed_if_any_unit_matches() {
         let up = unit("up", None);
         let off = unit("off", None);
         let failed = unit("failed", None);
@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn the_start_is_over_when_nothing_more_can_come() {
+    fn startup_ends_when_no_unit_can_still_become_ready() {
         let needs = |state: &str, needs: &[&str]| UnitStatus {
             needs: needs.iter().map(|need| (*need).to_owned()).collect(),
             ..unit(state, None)

@@ -97,10 +97,7 @@ pub fn unit_page(status: &Status, unit: &UnitStatus, origin: Option<&Origin>, lo
     page.optional_line("Why", unit.why.clone());
     page.optional_line("Pending", unit.pending.map(|operation| operation.to_string()));
     page.optional_line("Main PID", main_pid(unit));
-    page.optional_line(
-        "Restarts",
-        Some(unit.restarts).filter(|restarts| *restarts > 0).map(|restarts| restarts.to_string()),
-    );
+    page.optional_line("Restarts", (unit.restarts > 0).then(|| unit.restarts.to_string()));
     page.optional_line("Status", unit.status.as_deref().map(|text| format!("\"{text}\"")));
 
     if let Some(usage) = &unit.usage {
