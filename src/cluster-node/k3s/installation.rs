@@ -109,16 +109,17 @@ pub fn gossip_tag(paths: &Paths, config: &Config) -> Option<String> {
 
     let tag = files::read(&paths.k3s_tag()).ok().flatten()?;
     let tag = tag.trim();
-    (tag == Role::Server.word() || Ballot::parse(tag).is_some()).then(|| tag.to_owned())
+    let is_valid = tag == Role::Server.word() || Ballot::parse(tag).is_some();
+    is_valid.then(|| tag.to_owned())
 }
 
 /// The error for a range of pods or services in node.yaml that overlaps the mesh; `None` if k3s is disabled. Ranges
 /// that are chosen automatically never overlap it.
 pub fn overlap(config: &Config, mesh: Subnet) -> Option<String> {
     let role = config.k3s_role().ok().flatten()?;
-    let range = |key: &str| Range::parse(extra(config, role).get(key)?.as_str()?).ok();
+    let configured_range = |key: &str| Range::parse(extra(config, role).get(key)?.as_str()?).ok();
     ["cluster-cidr", "service-cidr"].into_iter().find_map(|key| {
-        let range = range(key).filter(|range| range.overlaps(mesh))?;
+        let range = configured_range(key).filter(|range| range.overlaps(mesh))?;
         Some(format!("k3s.{}.{key}: {range} overlaps the mesh, {mesh}", role.word()))
     })
 }
@@ -126,6 +127,7 @@ pub fn overlap(config: &Config, mesh: Subnet) -> Option<String> {
 /// The path of k3s; `None` if it is not in PATH.
 pub(crate) fn program() -> Option<PathBuf> {
     let path = environment::path(&std::env::var("PATH").unwrap_or_default());
-    let runs = |file: &PathBuf| file.is_file() && nix::unistd::access(file, nix::unistd::AccessFlags::X_OK).is_ok();
-    path.split(':').map(|directory| PathBuf::from(directory).join("k3s")).find(runs)
+    let is_executable =
+        |file: &PathBuf| file.is_file() && nix::unistd::access(file, nix::unistd::AccessFlags::X_OK).is_ok();
+    path.split(':').map(|directory| PathBuf::from(directory).join("k3s")).find(is_executable)
 }

@@ -23,10 +23,11 @@ pub fn kubeconfig(paths: &Paths, mesh: bool) -> Result<(), Failure> {
     }
 
     let virtual_address = if mesh { None } else { config.roles.virtual_ip() };
-    let address = match virtual_address.map(IpAddr::V4).or_else(|| lan_address::present(&config, node.subnet)) {
-        _ if mesh => IpAddr::V4(node.address),
-        Some(address) => address,
-        None => return Err(failed("this host has no address outside of the mesh; add --mesh".to_owned())),
+    let outer_address = virtual_address.map(IpAddr::V4).or_else(|| lan_address::present(&config, node.subnet));
+    let address = if mesh {
+        IpAddr::V4(node.address)
+    } else {
+        outer_address.ok_or_else(|| failed("this host has no address outside of the mesh; add --mesh".to_owned()))?
     };
 
     let local = read_kubeconfig(paths, ADMIN_KUBECONFIG).map_err(|cause| failed(cause.to_string()))?;

@@ -28,7 +28,8 @@ pub(super) fn present(config: &Config, subnet: Subnet) -> Option<IpAddr> {
 
 /// The address with which k3s was started, if it had one; `None` if k3s was not started in this boot.
 pub(super) fn started_with(paths: &Paths) -> Option<Option<IpAddr>> {
-    Some(files::read(&paths.k3s_lan_address()).ok()??.trim().parse().ok())
+    let Ok(Some(text)) = files::read(&paths.k3s_lan_address()) else { return None };
+    Some(text.trim().parse().ok())
 }
 
 /// Records the address with which k3s starts. A failure is only logged.
@@ -48,9 +49,9 @@ pub fn follow(watch: &mut LanWatch, paths: &Paths, config: &Config, subnet: Subn
     } else {
         // A host that has lost its DHCP lease has only IPv6 until the next lease. That is no reason to restart k3s.
         let had_ipv4 = started.is_some_and(|old| old.is_ipv4());
-        host_address::routed(config, subnet, &[]).filter(|now| now.is_ipv4() || !had_ipv4)
+        host_address::routed(config, subnet, &[]).filter(|new| new.is_ipv4() || !had_ipv4)
     };
-    let Some(now) = watch.moved(started, address, clock::uptime()) else { return };
+    let Some(new_address) = watch.moved(started, address, clock::uptime()) else { return };
 
     // Taking the lease blocks on requests to the members, and the agent's loop must keep running meanwhile.
     let paths = paths.clone();
@@ -58,7 +59,7 @@ pub fn follow(watch: &mut LanWatch, paths: &Paths, config: &Config, subnet: Subn
     drop(tokio::spawn(async move {
         await_members(&paths).await;
         if started_with(&paths) == Some(started) {
-            drop(spawn_blocking(move || restart(&paths, &config, now, checks)));
+            drop(spawn_blocking(move || restart(&paths, &config, new_address, checks)));
         }
     }));
 }
@@ -78,9 +79,9 @@ async fn await_members(paths: &Paths) {
 
 /// Restarts k3s under the maintenance lease, which the trial of the restart releases. If the lease is refused, the
 /// watch tries again in some minutes.
-fn restart(paths: &Paths, config: &Config, now: IpAddr, checks: RunChecks) {
+fn restart(paths: &Paths, config: &Config, address: IpAddr, checks: RunChecks) {
     if let Err(obstacle) = lease::take(paths, config, Reason::Address, Urgency::Owner) {
-        return warn!("unable to restart k3s for the address {now} yet: {obstacle}; trying again");
+        return warn!("unable to restart k3s for the address {address} yet: {obstacle}; trying again");
     }
 
     let is_on_trial = restart::begin(paths, config, Reason::Address, checks);
@@ -88,7 +89,7 @@ fn restart(paths: &Paths, config: &Config, now: IpAddr, checks: RunChecks) {
         lease::release(paths, Reason::Address);
     }
     match is_on_trial {
-        Ok(_) => info!("this host's address is now {now}: k3s starts again if it runs, and pods keep running"),
-        Err(cause) => warn!("unable to restart k3s for the address {now}: {cause}; run 'initctl restart k3s'"),
+        Ok(_) => info!("this host's address is now {address}: k3s starts again if it runs, and pods keep running"),
+        Err(cause) => warn!("unable to restart k3s for the address {address}: {cause}; run 'initctl restart k3s'"),
     }
 }

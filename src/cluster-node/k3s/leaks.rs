@@ -39,7 +39,7 @@ pub(crate) fn begin(paths: &Paths) {
 /// Records the nodes that were expelled since the last call.
 pub(crate) fn update(paths: &Paths, removals: &Record) {
     let Some(old) = K3S_LEAKS.intact(paths) else { return };
-    let Some((token, expelled)) = token_in_use(paths).zip(expelled::Reader::new(paths).read()) else { return };
+    let (Some(token), Some(expelled)) = (token_in_use(paths), expelled::Reader::new(paths).read()) else { return };
 
     let mut leaks = old.clone();
     leaks.update(&expelled, removals, &token);

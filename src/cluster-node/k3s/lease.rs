@@ -143,11 +143,8 @@ impl Members for Cluster<'_> {
     }
 
     fn living(&mut self) -> Vec<String> {
-        self.queries
-            .as_ref()
-            .zip(self.own.as_ref())
-            .and_then(|(queries, own)| queries.living(own).ok())
-            .unwrap_or_default()
+        let (Some(queries), Some(own)) = (&self.queries, &self.own) else { return Vec::new() };
+        queries.living(own).unwrap_or_default()
     }
 
     fn is_removed(&mut self, node: &str) -> bool {

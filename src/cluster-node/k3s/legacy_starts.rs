@@ -22,8 +22,13 @@ fn read(paths: &Paths, file: &str) -> Option<String> {
 
 /// Whether k3s has had a start that the record has missed. Without proof of that, the record is valid.
 pub(crate) fn is_record_stale(paths: &Paths) -> bool {
-    read(paths, OWN_START).is_none()
-        && read(paths, SEAL).zip(read(paths, KUBELET_CERTIFICATE)).is_some_and(|(seal, present)| seal != present)
+    if read(paths, OWN_START).is_some() {
+        return false;
+    }
+    match (read(paths, SEAL), read(paths, KUBELET_CERTIFICATE)) {
+        (Some(seal), Some(present)) => seal != present,
+        _ => false,
+    }
 }
 
 /// Records a start by this version, and removes the seal, since the new certificate is not known yet.

@@ -48,16 +48,16 @@ impl Plan {
             mistakes = configuration::mistakes(role, extra, &subprocess::stdout_of(binary, &[role.word(), "--help"]));
         }
 
-        let values = config_values::mistakes(extra, config.networking.listen_port, config.discovery.bind_port);
-        let values = values.iter().map(|(key, cause)| format!("k3s.{}.{key}: {cause}", role.word()));
+        let bad_values = config_values::mistakes(extra, config.networking.listen_port, config.discovery.bind_port);
+        let value_mistakes = bad_values.iter().map(|(key, cause)| format!("k3s.{}.{key}: {cause}", role.word()));
         // These mistakes are only warnings on a server that has always been alone: some of the values work there, and
         // an upgrade must not stop that server.
         if !check && has_data(paths) && seeds::read(paths).is_empty() {
-            for text in values {
+            for text in value_mistakes {
                 log::warn!("{text}");
             }
         } else {
-            mistakes.extend(values);
+            mistakes.extend(value_mistakes);
         }
 
         let mesh = config.networking.subnet;
@@ -67,19 +67,23 @@ impl Plan {
             ranges => ranges,
         };
         let ignored = ignored(&config);
-        mistakes.extend(ranges.as_ref().err().map(|cause| format!("k3s.{}.{cause}", role.word())));
+        if let Err(cause) = &ranges {
+            mistakes.push(format!("k3s.{}.{cause}", role.word()));
+        }
 
         if let (Role::Server, Ok(new), Some(old)) = (role, &ranges, k3s_ranges::stored(paths))
             && has_data(paths)
             && !ignored.contains("ranges")
         {
-            let way = "or add ranges to k3s.ignore if the cluster's data really has the other range";
-            mistakes.extend(new.moves_from(&old).iter().map(|error| format!("{error}, {way}")));
+            let remedy = "or add ranges to k3s.ignore if the cluster's data really has the other range";
+            mistakes.extend(new.moves_from(&old).iter().map(|error| format!("{error}, {remedy}")));
         }
 
         for name in &ignored {
             let place = if config.k3s.ignore.contains(name) { "k3s.ignore in node.yaml" } else { IGNORE_VARIABLE };
-            mistakes.extend(catalog::validate(name).err().map(|cause| format!("{place}: {cause}")));
+            if let Err(cause) = catalog::validate(name) {
+                mistakes.push(format!("{place}: {cause}"));
+            }
         }
 
         let ranges = match ranges {

@@ -59,7 +59,8 @@ pub(crate) fn write_password(paths: &Paths) -> io::Result<()> {
     }
 
     let mut file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&path)?;
-    file.write_all(&saved(SAVED_PASSWORD).unwrap_or_else(|| (base::text::to_hex(&bytes[..16]) + "\n").into()))?;
+    let password = saved(SAVED_PASSWORD).unwrap_or_else(|| (base::text::to_hex(&bytes[..16]) + "\n").into_bytes());
+    file.write_all(&password)?;
     file.sync_all()?;
     File::open(path.parent().unwrap_or(&path))?.sync_all()
 }

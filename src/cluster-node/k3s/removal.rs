@@ -190,7 +190,7 @@ impl<'a> Server<'a> {
         hand_over: impl FnOnce(&NodeId),
         expel: impl FnOnce(&NodeId) -> base::Result<()>,
     ) -> base::Result<()> {
-        let node = |name: &str| seen.nodes.iter().find(|node| node.name() == name);
+        let find_node = |name: &str| seen.nodes.iter().find(|node| node.name() == name);
         match step {
             Step::Store(record) => self.store(record),
             Step::Drain(removal, name) => {
@@ -212,7 +212,7 @@ impl<'a> Server<'a> {
             }
             Step::Release(names, record) => {
                 let cordoned =
-                    names.iter().filter_map(|name| node(name)).filter(|it| Cordoner::Coordinator.has_marked(it));
+                    names.iter().filter_map(|name| find_node(name)).filter(|it| Cordoner::Coordinator.has_marked(it));
                 for request in cordoned.filter_map(|node| requests::release(node, true)) {
                     self.send(&request)?;
                 }
@@ -223,13 +223,13 @@ impl<'a> Server<'a> {
                     lease::take(self.paths, self.config, Reason::Removal, Urgency::Owner).map_err(base::Error::new)?;
                 }
                 info!("deleting the Node {name} from Kubernetes");
-                node(&name).map_or(Ok(()), |node| self.send(&retirement::delete(node)))
+                find_node(&name).map_or(Ok(()), |node| self.send(&retirement::delete(node)))
             }
             Step::Finalize(name) => {
                 info!(
                     "k3s has not completed the deletion of the Node {name}: removing its password and its finalizers"
                 );
-                if let Some(node) = node(&name) {
+                if let Some(node) = find_node(&name) {
                     for request in retirement::finalize(node) {
                         self.send_unless_gone(&request)?;
                     }
@@ -260,6 +260,7 @@ pub fn answer(paths: &Paths, request: &Request, census: impl Fn() -> base::Resul
     match request {
         Request::Etcd => server?.answering_etcd().map(Answer::Etcd),
         Request::Remove(ids) => server?.change(census, ids, |view| view.admit(ids)),
+        // Admits the removal, but keeps the old record, so nothing is stored.
         Request::Check(ids) => server?.change(census, ids, |view| view.admit(ids).map(|_| view.record.clone())),
         Request::Cancel(ids) => server?.change(census, &[], |view| view.cancel(ids)),
         Request::Progress(ids) => server?.progress(census, ids),

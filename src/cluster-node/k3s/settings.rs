@@ -75,15 +75,16 @@ fn write_configuration(paths: &Paths, text: &str) -> Result<(), Failure> {
     let path = paths.resolve(Path::new(CONFIG_PATH));
     let failed = |error: io::Error| write_failure(&path, &error);
 
-    let now = files::read(&path).map_err(failed)?;
-    if now.as_ref().is_some_and(|now| !now.starts_with(HEADER) && !now.trim().is_empty()) {
+    let present = files::read(&path).map_err(failed)?;
+    let may_replace = present.as_ref().is_none_or(|old| old.starts_with(HEADER) || old.trim().is_empty());
+    if !may_replace {
         return Err(Failure::configuration(format!(
             "unable to write {}: node-agent did not write it; copy its settings to k3s.server or k3s.agent in \
              node.yaml, and remove the file",
             path.display()
         )));
     }
-    if now.is_some_and(|now| *now == text) && files::restrict_permissions(&path).is_ok() {
+    if present.is_some_and(|old| *old == text) && files::restrict_permissions(&path).is_ok() {
         return Ok(());
     }
 

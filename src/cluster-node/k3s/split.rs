@@ -34,7 +34,7 @@ fn ask(server: Ipv4Addr) -> Option<Authority> {
     Authority::parse(&String::from_utf8_lossy(&request(server).ok()?))
 }
 
-fn own(paths: &Paths) -> Option<Authority> {
+fn own_authority(paths: &Paths) -> Option<Authority> {
     let file = if has_data(paths) { "server/tls/server-ca.crt" } else { "agent/server-ca.crt" };
     Authority::parse(&fs::read_to_string(paths.resolve(Path::new(DATA_DIR)).join(file)).ok()?)
 }
@@ -42,7 +42,7 @@ fn own(paths: &Paths) -> Option<Authority> {
 /// The servers among `living` that belong to another Kubernetes cluster, which this node must not join. Only a server
 /// whose k3s `is_up` is asked.
 pub(crate) fn foreign_servers(paths: &Paths, living: &[Ipv4Addr], is_up: impl Fn(Ipv4Addr) -> bool) -> Vec<Ipv4Addr> {
-    let own = own(paths);
+    let own = own_authority(paths);
     let is_bound = has_data(paths) && own.is_some();
     if living.len() < 2 && !is_bound {
         return Vec::new();
@@ -68,18 +68,20 @@ impl SplitWatch {
     }
 
     fn compare(&mut self, paths: &Paths) -> Option<Finding> {
-        let own = own(paths)?;
+        let own = own_authority(paths)?;
         let living = living_servers(paths)?;
         self.0.retain(|server, _| living.contains(server));
         for server in living {
-            if !self.0.get(&server).is_some_and(|known| known.is_same(&own)) {
-                self.0.extend(ask(server).map(|answer| (server, answer)));
+            let is_in_own_cluster = self.0.get(&server).is_some_and(|known| known.is_same(&own));
+            if !is_in_own_cluster && let Some(answer) = ask(server) {
+                self.0.insert(server, answer);
             }
         }
 
         let report = Document::read(paths).ok()??;
         report.peers.iter().find_map(|peer| {
-            split::finding((&report.own.name, &own), (&printable(&peer.name), self.0.get(&peer.address?)?))
+            let theirs = self.0.get(&peer.address?)?;
+            split::finding((&report.own.name, &own), (&printable(&peer.name), theirs))
         })
     }
 }

@@ -60,14 +60,15 @@ fn unreadable(path: &Path, named: &Path, error: &io::Error) -> Failure {
     }
 
     let copy = format!("no such file; copy {SERVER_TOKEN_PATH} from a server to it");
-    Failure::configuration(text(&match error.kind() {
+    let cause = match error.kind() {
         ErrorKind::NotFound if named.starts_with("/var") => copy,
         ErrorKind::NotFound => format!(
             "{copy}, and on a machine that boots from a disk name a file below /var, since nothing else survives a reboot"
         ),
         ErrorKind::PermissionDenied => "permission denied; run as root, and let root read the file".to_owned(),
         _ => format!("{error}; {}", remedy()),
-    }))
+    };
+    Failure::configuration(text(&cause))
 }
 
 /// The token for k3s. Fails if the configuration has none.

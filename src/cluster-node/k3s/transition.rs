@@ -176,7 +176,8 @@ pub(crate) fn watch_servers(paths: &Paths, config: &Config) {
 /// The findings about a running k3s: it has started without a record, it is too new for a server, or it has a harmful
 /// option.
 pub fn setup_findings(paths: &Paths, config: Option<&Config>) -> Vec<Finding> {
-    let Some((role, config)) = config.and_then(enabled_role).zip(config) else { return Vec::new() };
+    let Some(config) = config else { return Vec::new() };
+    let Some(role) = enabled_role(config) else { return Vec::new() };
     let mut found = Vec::new();
 
     if UNCHECKED.intact(paths) == Some(true) {

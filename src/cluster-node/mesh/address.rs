@@ -34,8 +34,8 @@ impl Subnet {
     /// Whether `address` is inside, also when written as an IPv4-mapped IPv6 address, or in the mesh's IPv6 network.
     pub fn contains(self, address: IpAddr) -> bool {
         match address.to_canonical() {
-            IpAddr::V4(address) => (address.to_bits() ^ self.network) & self.mask() == 0,
-            IpAddr::V6(address) => (ula_network(self).to_bits() ^ address.to_bits()) >> 64 == 0,
+            IpAddr::V4(address) => (address.to_bits() & self.mask()) == (self.network & self.mask()),
+            IpAddr::V6(address) => (address.to_bits() >> 64) == (ula_network(self).to_bits() >> 64),
         }
     }
 
@@ -124,8 +124,9 @@ const NETWORK_LABEL: &str = "clusteros-init mesh ula network 1\0";
 /// on the cluster's key, so a change of the key leaves the network as it is.
 pub fn ula_network(subnet: Subnet) -> Ipv6Addr {
     // The upper 40 of the 64 bits are the global id of RFC 4193.
-    let bits = hash64(NETWORK_LABEL, &subnet.to_string()) >> 24;
-    Ipv6Addr::from_bits(u128::from(0xfd << 40 | bits) << 80)
+    let global_id = hash64(NETWORK_LABEL, &subnet.to_string()) >> 24;
+    let first_48_bits = (0xfd << 40) | global_id;
+    Ipv6Addr::from_bits(u128::from(first_48_bits) << (128 - 48))
 }
 
 /// The first 64 bits of the SHA-256 of both texts.
@@ -167,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn attempts_differ_and_stay_inside() {
+    fn attempts_give_different_host_addresses_of_the_subnet() {
         let small: Subnet = "10.9.8.4/30".parse().unwrap();
         for seed in 0..50 {
             let identity = Identity::from_seed(&[seed; 32]);

@@ -21,11 +21,18 @@ pub fn is_better(preferred: IpAddr, shown: IpAddr, lans: &[IpAddr], sources: imp
         return false;
     }
 
-    // A route votes 1 for `preferred`, and -1 for `shown`.
-    let vote = |source: IpAddr| i32::from(source == preferred) - i32::from(source == shown);
-    let votes: i32 = sources.map(vote).sum();
+    let mut routes_from_preferred = 0_usize;
+    let mut routes_from_shown = 0_usize;
+    for source in sources {
+        if source == preferred {
+            routes_from_preferred += 1;
+        } else if source == shown {
+            routes_from_shown += 1;
+        }
+    }
+
     let would_leave_lan = lans.contains(&shown) && !lans.contains(&preferred);
-    if would_leave_lan { votes > 0 } else { votes >= 0 }
+    if would_leave_lan { routes_from_preferred > routes_from_shown } else { routes_from_preferred >= routes_from_shown }
 }
 
 /// Debounces changes of the host's address.
@@ -110,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_address_is_reported_once_it_stands_and_once() {
+    fn a_new_address_is_reported_once_after_it_is_stable() {
         let old = at("192.0.2.1");
         let new = at("192.0.2.2");
         let mut tracker = AddressTracker::default();
@@ -142,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_does_not_stand_is_not_reported() {
+    fn an_unstable_address_is_not_reported() {
         let old = at("192.0.2.1");
         let new = at("192.0.2.2");
         let third = at("192.0.2.3");

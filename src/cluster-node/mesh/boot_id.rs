@@ -53,7 +53,7 @@ impl BootTracker {
     pub(super) fn needs_replacing(&mut self, peer: &ObservedPeer, now: UnixTime) -> bool {
         let Some(new_boot) = self.new_boot else { return false };
         // A handshake in this period was made after the boot, so its session works.
-        let new_boot_period = new_boot.at - HANDSHAKE_LEAD..=now + HANDSHAKE_LEAD;
+        let new_boot_period = (new_boot.at - HANDSHAKE_LEAD)..=(now + HANDSHAKE_LEAD);
         if peer.handshake.is_some_and(|at| new_boot_period.contains(&at)) {
             self.new_boot = None;
             return false;
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn a_session_of_a_run_that_ended_is_made_anew_once() {
+    fn a_peer_with_a_session_of_an_earlier_boot_is_replaced_once() {
         for before in
             [None, Some(NOW - HANDSHAKE_LEAD_SECS - 1), Some(NOW - SESSION_TIMEOUT_SECS - 1), Some(NOW + 86_400)]
         {
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn a_session_that_the_new_run_began_stays() {
+    fn a_session_of_the_new_boot_stays() {
         for made in [NOW - HANDSHAKE_LEAD_SECS, NOW, NOW + 3] {
             let mut boots = known();
             boots.observe(2, unix(NOW));
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_run_before_only_a_dead_session_is_made_anew() {
+    fn without_an_earlier_boot_id_only_a_peer_with_a_dead_session_is_replaced() {
         // A restarted agent finds the peer as the earlier agent left it.
         let first = || {
             let mut boots = BootTracker::default();
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_with_ever_new_runs_is_renewed_once_a_minute() {
+    fn a_peer_whose_boot_id_keeps_changing_is_replaced_once_a_minute() {
         let mut boots = known();
         let replaced_at = (NOW..NOW + 600).filter(|now| {
             boots.observe(if now % 2 == 0 { 8 } else { 9 }, unix(*now));
@@ -192,7 +192,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_session_made_after_the_news_is_never_touched(
+        fn a_session_made_after_the_new_boot_id_is_never_replaced(
             steps in proptest::collection::vec(
                 prop_oneof![
                     (0..3_u32).prop_map(Step::Boot),

@@ -32,7 +32,9 @@ pub fn apply_operations(observed: &mut Observed, operations: &[Operation]) {
                 allowed.as_ref()
             }
         };
-        new_owners.extend(allowed.into_iter().flatten().map(|network| (*network, *operation.key())));
+        for network in allowed.into_iter().flatten() {
+            new_owners.insert(*network, *operation.key());
+        }
     }
 
     observed.peers.retain(|peer| !removed.contains(&peer.key));
@@ -166,27 +168,27 @@ mod tests {
     }
 
     /// The operation that sets the endpoint of peer `n`.
-    fn to(n: u8, endpoint: &str) -> Operation {
+    fn set_endpoint(n: u8, endpoint: &str) -> Operation {
         let endpoint = Some(endpoint.parse().expect("an endpoint"));
         Operation::Update { key: WgKey([n; 32]), endpoint, allowed: None, keepalive: None, psk: None }
     }
 
     #[test]
-    fn what_was_done_is_known() {
+    fn applied_operations_leave_no_difference_in_the_cache() {
         let one = spec(1, "192.0.2.1:1", &["10.42.0.1"]);
         let two = spec(2, "192.0.2.2:1", &["10.42.0.2"]);
         let mut held = device(vec![seen(&one, Some(NOW), 7), seen(&two, None, 0)]);
-        let mut wish = vec![
+        let mut wanted = vec![
             PeerSpec { keepalive: 25, psk: Psk::new([5; 32]), ..spec(1, "192.0.2.9:1", &["10.42.0.2", "10.42.0.9"]) },
             spec(3, "192.0.2.3:1", &["10.42.0.1"]),
         ];
 
         for _ in 0..2 {
-            let operations = diff(&held, &wish, &mut EndpointSelector::default(), NOW);
+            let operations = diff(&held, &wanted, &mut EndpointSelector::default(), NOW);
             assert_ne!(operations, []);
             apply_operations(&mut held, &operations);
-            assert_eq!(diff(&held, &wish, &mut EndpointSelector::default(), NOW), [], "{held:?}");
-            wish = vec![spec(2, "192.0.2.2:1", &["10.42.0.1"]), spec(1, "192.0.2.9:1", &["10.42.0.9"])];
+            assert_eq!(diff(&held, &wanted, &mut EndpointSelector::default(), NOW), [], "{held:?}");
+            wanted = vec![spec(2, "192.0.2.2:1", &["10.42.0.1"]), spec(1, "192.0.2.9:1", &["10.42.0.9"])];
         }
 
         let kept = held.peers.iter().find(|peer| peer.key == WgKey([1; 32])).expect("it stayed");
@@ -215,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_that_is_made_anew_is_made_anew() {
+    fn a_replaced_peer_loses_its_handshake_and_counters() {
         let one = spec(1, "192.0.2.1:1", &["10.42.0.1"]);
         let mut held = device(vec![seen(&one, Some(NOW - Duration::from_secs(3600)), 7)]);
         apply_operations(&mut held, &[Operation::Remove(one.key), Operation::Add(one.clone())]);
@@ -223,10 +225,10 @@ mod tests {
     }
 
     #[test]
-    fn only_what_leans_on_a_dead_session_is_in_doubt() {
+    fn only_operations_that_assume_a_dead_session_need_a_fresh_read() {
         let one = spec(1, "192.0.2.1:1", &["10.42.0.1"]);
         let held = |handshake| device(vec![seen(&one, handshake, 7)]);
-        let moved = [to(1, "192.0.2.9:1")];
+        let moved = [set_endpoint(1, "192.0.2.9:1")];
         assert!(!needs_fresh_read(&held(Some(NOW - Duration::from_secs(100))), &moved, NOW));
         assert!(needs_fresh_read(&held(None), &moved, NOW));
         assert!(needs_fresh_read(&held(Some(NOW - Duration::from_secs(181))), &moved, NOW));
@@ -237,21 +239,21 @@ mod tests {
     }
 
     #[test]
-    fn an_endpoint_that_moved_by_itself_stays_and_one_that_was_moved_goes_back() {
+    fn a_changed_endpoint_is_restored_unless_the_peer_has_roamed() {
         let here = spec(1, "192.0.2.1:1", &["10.42.0.1"]);
         let there = spec(1, "198.51.100.7:40000", &["10.42.0.1"]);
         // The operations after the endpoint has changed between two reads. Each read is (handshake, received bytes).
-        let back = |before: (Option<UnixTime>, u64), after: (Option<UnixTime>, u64)| {
+        let restored = |before: (Option<UnixTime>, u64), after: (Option<UnixTime>, u64)| {
             restore_endpoints(
                 &device(vec![seen(&here, before.0, before.1)]),
                 &device(vec![seen(&there, after.0, after.1)]),
             )
         };
 
-        assert_eq!(back((Some(NOW), 7), (Some(NOW), 7)), [to(1, "192.0.2.1:1")]);
-        assert_eq!(back((Some(NOW), 7), (Some(NOW), 8)), []);
-        assert_eq!(back((Some(NOW), 7), (Some(NOW + Duration::from_secs(120)), 7)), []);
-        assert_eq!(back((None, 0), (None, 0)), [to(1, "192.0.2.1:1")]);
+        assert_eq!(restored((Some(NOW), 7), (Some(NOW), 7)), [set_endpoint(1, "192.0.2.1:1")]);
+        assert_eq!(restored((Some(NOW), 7), (Some(NOW), 8)), []);
+        assert_eq!(restored((Some(NOW), 7), (Some(NOW + Duration::from_secs(120)), 7)), []);
+        assert_eq!(restored((None, 0), (None, 0)), [set_endpoint(1, "192.0.2.1:1")]);
 
         assert_eq!(restore_endpoints(&device(vec![]), &device(vec![seen(&there, None, 0)])), []);
         let same = device(vec![seen(&here, None, 0)]);

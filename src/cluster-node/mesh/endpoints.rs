@@ -187,7 +187,8 @@ impl EndpointSelector {
         let has_left = state.abandoned.take().is_some_and(|old| Some(old) == peer.endpoint && old != answered);
         // An endpoint that seems unchanged is set, too: a probe that the peer sent may have replaced the endpoint in
         // the device.
-        std::mem::take(&mut state.must_follow) || has_left
+        let must_follow = std::mem::take(&mut state.must_follow);
+        must_follow || has_left
     }
 
     /// Records that the peer is being added to the device.
@@ -250,20 +251,23 @@ impl EndpointSelector {
         state.abandoned = None;
 
         let mut endpoints = state.announced.endpoints(state.last_source);
-        if state.announced == Announced::default() {
-            endpoints.extend(fallback.filter(|endpoint| !endpoints.contains(endpoint)));
+        if state.announced == Announced::default()
+            && let Some(fallback) = fallback
+            && !endpoints.contains(&fallback)
+        {
+            endpoints.push(fallback);
         }
         if has_live_session(peer, now) && peer.endpoint.is_some() {
             return None;
         }
 
-        let tried = endpoints.iter().position(|endpoint| Some(*endpoint) == peer.endpoint);
+        let current_index = endpoints.iter().position(|endpoint| Some(*endpoint) == peer.endpoint);
         let duration = if state.attempts < MAX_FAST_ATTEMPTS { ATTEMPT } else { SLOW_ATTEMPT };
-        let next = match (state.since, tried) {
+        let next = match (state.since, current_index) {
             (Some(since), Some(_)) if now.abs_diff(since) < duration => return None,
-            (Some(_), Some(tried)) => {
+            (Some(_), Some(index)) => {
                 state.attempts = state.attempts.saturating_add(1);
-                endpoints.get(tried + 1)
+                endpoints.get(index + 1)
             }
             // The peer has just become silent, or the endpoint in the device is no longer announced.
             (None, _) | (Some(_), None) => None,
@@ -361,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn the_signed_ones_come_first_and_each_has_its_turn() {
+    fn endpoints_are_tried_in_turn_with_the_signed_ones_first() {
         let mut selector = selector(announced(&["192.0.2.1:1", "192.0.2.2:2"], "203.0.113.66:1"));
         let last_source = peer("198.51.100.7:40000", Some(NOW - Duration::from_secs(10)));
         assert_eq!(selector.choose(&last_source, None, NOW), None);
@@ -391,7 +395,7 @@ mod tests {
     }
 
     #[test]
-    fn all_endpoints_are_probed_once_a_turn() {
+    fn all_endpoints_are_probed_once_per_attempt() {
         let mut selector = selector(announced(&["192.0.2.1:1", "192.0.2.2:2"], "203.0.113.66:1"));
         let all = vec![(KEY, ["192.0.2.1:1", "192.0.2.2:2", "203.0.113.66:1"].map(at).to_vec())];
         let silent = peer("192.0.2.1:1", None);
@@ -441,7 +445,7 @@ mod tests {
     }
 
     #[test]
-    fn without_an_announcement_the_wish_counts() {
+    fn without_an_announcement_the_fallback_is_used() {
         let mut none = EndpointSelector::default();
         let mut mute = peer("192.0.2.1:1", None);
         mute.endpoint = None;

@@ -66,7 +66,8 @@ impl Handshake {
 
         // The encrypted fields: this node's public key, and then the TAI64N timestamp, with 0 nanoseconds.
         let stamp = [&time.to_be_bytes()[..], &[0; 4]].concat();
-        for (secret, text) in [(&ephemeral, &PublicKey::from(&own).to_bytes()[..]), (&own, &stamp)] {
+        let own_public = PublicKey::from(&own).to_bytes();
+        for (secret, text) in [(&ephemeral, &own_public[..]), (&own, &stamp[..])] {
             let key;
             [chain, key] = kdf(&chain, secret.diffie_hellman(&peer_key).as_bytes());
             let sealed = encrypt(&key, &*hash, text);
@@ -121,7 +122,8 @@ fn digest(parts: &[&[u8]]) -> Hash {
 /// HMAC-BLAKE2s. Its blocks have 64 bytes. 0x5c and 0x36 are the outer and the inner pad of RFC 2104.
 fn hmac(key: &[u8; 32], parts: [&[u8]; 2]) -> Hash {
     let [first, second] = parts;
-    digest(&[&*padded(key, 0x5c), &*digest(&[&*padded(key, 0x36), first, second])])
+    let inner = digest(&[&*padded(key, 0x36), first, second]);
+    digest(&[&*padded(key, 0x5c), &*inner])
 }
 
 /// One block of the byte `pad`, XORed with `key`.

@@ -50,8 +50,8 @@ pub fn with_block(file: &[u8], lines: &str) -> Option<Vec<u8>> {
     };
 
     let mut new = Vec::with_capacity(file.len() + lines.len() + BEGIN_MARKER.len() + END_MARKER.len());
-    // The file has nothing but the block.
-    if before.iter().chain(after).all(u8::is_ascii_whitespace) && !lines.is_empty() {
+    let is_rest_blank = before.iter().chain(after).all(u8::is_ascii_whitespace);
+    if is_rest_blank && !lines.is_empty() {
         new.extend_from_slice(LOCALHOST_LINES.as_bytes());
     }
     new.extend_from_slice(before);
@@ -81,11 +81,11 @@ fn block(file: &[u8]) -> Option<(usize, usize)> {
     let mut found = None;
     for line in file.split_inclusive(|byte| *byte == b'\n') {
         let end = at + line.len();
+        let is_end_marker = line == END_MARKER.as_bytes() || line == END_MARKER.trim_end().as_bytes();
         if line == BEGIN_MARKER.as_bytes() {
             begin = Some(at);
-        } else if line == END_MARKER.as_bytes() || line == END_MARKER.trim_end().as_bytes() {
-            // An end marker without a start marker changes nothing.
-            found = begin.take().map(|begin| (begin, end)).or(found);
+        } else if is_end_marker && let Some(start) = begin.take() {
+            found = Some((start, end));
         }
         at = end;
     }
@@ -154,12 +154,12 @@ mod tests {
     }
 
     #[test]
-    fn a_name_in_other_letters_takes_nobodys() {
+    fn of_names_that_differ_only_in_case_the_first_wins() {
         assert_eq!(block(&["node1", "NODE1", "Node2"]), "10.42.0.1\tnode1.mesh\n10.42.0.3\tnode2.mesh\n");
     }
 
     #[test]
-    fn the_block_comes_changes_and_goes_and_nothing_else_does() {
+    fn adding_changing_and_removing_the_block_keeps_the_other_lines() {
         let one = block(&["node1"]);
         let first = with_block(OTHER, &one).unwrap();
         assert_eq!(first, joined(&[OTHER, BLOCK.as_bytes()]));
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn a_last_line_without_an_end_gets_one() {
+    fn a_missing_final_newline_is_added_before_the_block() {
         assert_eq!(
             with_block(b"127.0.0.1 localhost", &block(&["node1"])).unwrap(),
             joined(&[b"127.0.0.1 localhost\n", BLOCK.as_bytes()])
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_without_anything_in_it_gets_what_others_need() {
+    fn an_empty_file_gets_the_localhost_lines() {
         for empty in [&b""[..], b"\n"] {
             let new = with_block(empty, &block(&["node1"])).unwrap();
             assert!(new.starts_with(b"127.0.0.1\tlocalhost\n::1\tlocalhost\n"));
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn half_a_block_is_nobodys() {
+    fn a_block_with_only_one_marker_is_left_alone() {
         let half = b"# begin of the mesh: node-agent keeps these lines\n10.0.0.1 mine\n";
         let new = with_block(half, &block(&["node1"])).unwrap();
         assert_eq!(new, joined(&[half, BLOCK.as_bytes()]));

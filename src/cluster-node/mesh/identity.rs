@@ -174,8 +174,8 @@ impl Identity {
         let mut key: Zeroizing<[u8; 32]> = Zeroizing::new(hash.finalize().into());
         // The clamping of X25519 (RFC 7748): clears the three lowest bits and the highest bit, and sets the second
         // highest.
-        key[0] &= 248;
-        key[31] = (key[31] & 127) | 64;
+        key[0] &= 0b1111_1000;
+        key[31] = (key[31] & 0b0111_1111) | 0b0100_0000;
         key
     }
 

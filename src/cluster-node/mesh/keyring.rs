@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn what_follows_from_a_key_follows_on_every_node_alike() {
+    fn derived_values_match_the_reference_vectors() {
         // The expected values were computed with Python's hmac (HKDF) and hashlib.blake2b.
         let keyring = ring(&[7]);
         assert_eq!(keyring.fingerprints(), ["e0f557d0".parse().unwrap()]);
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn any_key_that_is_held_makes_a_tag_good_and_no_other() {
+    fn a_tag_is_valid_only_under_a_key_of_the_keyring() {
         let message = b"message";
         let old = ring(&[1]);
         let both = ring(&[2, 1]);
@@ -275,8 +275,8 @@ mod tests {
     #[test]
     fn a_pair_has_one_key_at_every_step_of_a_rotation() {
         let old = ring(&[1]);
-        let brought = ring(&[1, 2]);
-        let used = ring(&[2, 1]);
+        let added = ring(&[1, 2]);
+        let promoted = ring(&[2, 1]);
         let new = ring(&[2]);
 
         let psk = |first: &Keyring, second: &Keyring| {
@@ -294,16 +294,16 @@ mod tests {
         // Whichever node changes first, both always use the same key, and never one that only one of them holds. Each
         // row has the keyring of the node with the smaller id, that of the other node, and their preshared key.
         for (first, second, expected) in [
-            (&old, &brought, &before),
-            (&brought, &old, &before),
-            (&brought, &brought, &before),
-            (&used, &brought, &after),
-            (&brought, &used, &before),
-            (&used, &used, &after),
-            (&used, &old, &before),
-            (&old, &used, &before),
-            (&new, &used, &after),
-            (&brought, &new, &after),
+            (&old, &added, &before),
+            (&added, &old, &before),
+            (&added, &added, &before),
+            (&promoted, &added, &after),
+            (&added, &promoted, &before),
+            (&promoted, &promoted, &after),
+            (&promoted, &old, &before),
+            (&old, &promoted, &before),
+            (&new, &promoted, &after),
+            (&added, &new, &after),
             (&new, &new, &after),
         ] {
             assert_eq!(psk(first, second).as_ref(), Some(expected), "{first:?} {second:?}");

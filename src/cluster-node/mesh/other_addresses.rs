@@ -29,7 +29,9 @@ pub fn add(tags: &mut Tags, addresses: &[IpAddr]) {
             list = Some(longer);
         }
     }
-    tags.extend(list.map(|list| (TAG.to_owned(), list)));
+    if let Some(list) = list {
+        tags.insert(TAG.to_owned(), list);
+    }
 }
 
 /// The addresses in `tags` that can be endpoints for the mesh with this `subnet`.

@@ -173,19 +173,19 @@ mod tests {
     }
 
     #[test]
-    fn a_host_goes_on_with_what_takes_a_part_of_the_mesh_and_loses_nothing_itself() {
-        let bears = |host_network: HostNetwork| {
+    fn a_node_continues_only_if_the_overlapping_network_is_more_specific() {
+        let can_continue_with = |host_network: HostNetwork| {
             can_continue(Subnet::DEFAULT, &[route("0.0.0.0/0", Some("eth0")), host_network])
         };
-        assert!(bears(route("10.42.126.0/24", Some("eth0"))));
-        assert!(bears(address("10.42.7.5/24", "eth1")));
-        assert!(!bears(route("10.42.0.0/16", Some("eth0"))));
-        assert!(!bears(address("10.42.7.5/16", "eth1")));
-        assert!(!bears(address("10.42.7.5/8", "eth1")));
+        assert!(can_continue_with(route("10.42.126.0/24", Some("eth0"))));
+        assert!(can_continue_with(address("10.42.7.5/24", "eth1")));
+        assert!(!can_continue_with(route("10.42.0.0/16", Some("eth0"))));
+        assert!(!can_continue_with(address("10.42.7.5/16", "eth1")));
+        assert!(!can_continue_with(address("10.42.7.5/8", "eth1")));
     }
 
     #[test]
-    fn what_hides_a_node_is_distinguished_from_what_could() {
+    fn an_overlap_lists_the_nodes_that_it_hides() {
         let nodes = || [("node2", "10.42.126.7"), ("node3", "10.42.5.9")].map(|(name, at)| (name, at.parse().unwrap()));
         let found = |host_network: HostNetwork| Overlap::find(Subnet::DEFAULT, &[host_network], nodes().into_iter());
         let hides = |host_network: HostNetwork| found(host_network).map(|found| found.hides);

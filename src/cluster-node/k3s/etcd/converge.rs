@@ -118,7 +118,9 @@ fn take_lock(paths: &Paths) -> Result<File, Failure> {
     let path = paths.k3s_etcd_lock();
     let file = open_lock(&path)?;
     if lock::is_held(&path)
-        && let Some(pid) = fs::read_to_string(&path).ok().and_then(|text| text.parse().ok()).filter(|pid| *pid > 1)
+        && let Ok(text) = fs::read_to_string(&path)
+        && let Ok(pid) = text.parse::<i32>()
+        && pid > 1
     {
         let _: nix::Result<()> = kill(Pid::from_raw(pid), Signal::SIGKILL);
     }
@@ -183,7 +185,8 @@ impl Unit<'_> {
             Err(cause) => {
                 warn!("unable to reset etcd: {cause}");
                 intent.failures.push(cause.to_string());
-                // Removes the copies of the data first: on a full disk the intent could otherwise not be written.
+                // Preparing for a snapshot removes the copy of etcd, and makes no new one. That comes first: on a full
+                // disk the intent could otherwise not be written.
                 drop(data.prepare_reset(Source::Snapshot));
                 store(&self.paths.k3s_restore(), &intent)
             }

@@ -85,7 +85,7 @@ impl Data {
         self.sync()
     }
 
-    /// Removes a directory, but only if its original is aside.
+    /// Removes a directory. Fails, and removes nothing, unless its original is aside.
     fn remove_copy(&self, directory: &str) -> io::Result<()> {
         fs::metadata(self.aside(directory))?;
         files::ignore_missing(fs::remove_dir_all(self.server.join(directory)))

@@ -19,9 +19,11 @@ impl Follower {
     /// Acts on the servers in `document`, and returns the warning for the status.
     pub fn follow(&mut self, host: &Host, document: &Document) -> Option<String> {
         let paths = &host.paths;
+        let knows_of_restore = paths.k3s_restore().exists()
+            || paths.k3s_etcd().exists()
+            || document.peers.iter().any(|peer| peer.etcd.is_some());
         // The usual case: the cluster was never restored, so no further file needs to be read.
-        let is_concerned = paths.k3s_restore().exists() || paths.k3s_etcd().exists();
-        if !is_concerned && document.peers.iter().all(|peer| peer.etcd.is_none()) {
+        if !knows_of_restore {
             self.interrupted = None;
             return None;
         }

@@ -32,7 +32,9 @@ pub fn without_own(paths: &Paths, config: &Config, down: &[String]) -> Quorum {
     let is_needed_now = is_needed(&members, own);
 
     for member in &mut members {
-        member.is_up &= !report.peers.iter().any(|it| it.address == Some(member.address) && down.contains(&it.name));
+        if report.peers.iter().any(|it| it.address == Some(member.address) && down.contains(&it.name)) {
+            member.is_up = false;
+        }
     }
     let servers = members.iter().filter(|member| member.votes).count();
     Quorum { servers, is_needed: is_needed_now || is_needed(&members, own) }
@@ -58,13 +60,22 @@ pub(crate) fn presumed_members<'a>(
     peers: &[Peer],
     missing: impl Iterator<Item = &'a str>,
 ) -> Vec<EtcdMember> {
-    let known = || peers.iter().filter(|peer| peer.verified);
-    let servers = known()
-        .filter(|peer| peer.k3s.as_deref() == Some(Role::Server.word()))
-        .map(|peer| (peer.address, peer.connected && peer.status == Status::Alive.word()));
-    let forgotten = missing.filter(|id| known().all(|peer| peer.node_id.as_deref() != Some(id)));
-    let all = servers.chain(forgotten.map(|_| (None, false))).chain([(Some(own), true)]);
-    all.map(|(at, is_up)| EtcdMember { address: at.unwrap_or(Ipv4Addr::UNSPECIFIED), is_up, votes: true }).collect()
+    let voter = |address: Ipv4Addr, is_up: bool| EtcdMember { address, is_up, votes: true };
+    let verified = || peers.iter().filter(|peer| peer.verified);
+
+    let mut members = Vec::new();
+    for peer in verified().filter(|peer| peer.k3s.as_deref() == Some(Role::Server.word())) {
+        let is_up = peer.connected && peer.status == Status::Alive.word();
+        members.push(voter(peer.address.unwrap_or(Ipv4Addr::UNSPECIFIED), is_up));
+    }
+    for id in missing {
+        let is_forgotten = verified().all(|peer| peer.node_id.as_deref() != Some(id));
+        if is_forgotten {
+            members.push(voter(Ipv4Addr::UNSPECIFIED, false));
+        }
+    }
+    members.push(voter(own, true));
+    members
 }
 
 #[cfg(test)]

@@ -35,7 +35,10 @@ pub fn save(paths: &Paths, file: Option<&Path>) -> Result<(), Failure> {
     if is_stdout && io::stdout().is_terminal() {
         return Err(failed("stdout is a terminal; redirect it to a file, and use ssh without -t".into()));
     }
-    if let Some(file) = file.filter(|file| !is_stdout && file.symlink_metadata().is_ok()) {
+    if let Some(file) = file
+        && !is_stdout
+        && file.symlink_metadata().is_ok()
+    {
         return Err(failed(format!("{} exists; name a new file", file.display()).into()));
     }
 
@@ -80,7 +83,7 @@ pub fn save_with_token(paths: &Paths, directory: &Path) -> base::Result<()> {
     Ok(())
 }
 
-/// Copies the snapshot at `path`, and verifies the bytes that were copied.
+/// Copies the snapshot at `path`. The outer error is that of the copy, the inner one a defect of the copied bytes.
 fn copy_file(path: &Path, to: &mut dyn Write, token: &Token) -> io::Result<Result<(), Defect>> {
     copy_verified(&mut File::open(path)?, to, token)
 }

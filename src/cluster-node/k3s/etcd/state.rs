@@ -22,15 +22,18 @@ const CA_CERTIFICATE: &str = "/var/lib/rancher/k3s/server/tls/server-ca.crt";
 /// Reads this node's state of restores. The other servers come from `document`, the agent's report.
 pub(super) fn view(paths: &Paths, document: Option<&Document>) -> Result<View, Failure> {
     let path = paths.k3s_restore();
-    let intent: io::Result<Option<Intent>> =
-        files::read(&path).and_then(|text| Ok(text.map(|text| serde_json::from_str(&text)).transpose()?));
-    let intent = intent.map_err(|error| {
+    let intent = read_intent(&path).map_err(|error| {
         Failure::internal(format!("unable to read {}: {error}; remove it, and restore etcd again", path.display()))
     })?;
 
     let history = K3S_ETCD.intact(paths);
     let servers = document.iter().flat_map(|document| &document.peers).filter_map(living_server).collect();
     Ok(View { history: history.unwrap_or_default(), intent, cluster: cluster(paths), servers })
+}
+
+fn read_intent(path: &Path) -> io::Result<Option<Intent>> {
+    let Some(text) = files::read(path)? else { return Ok(None) };
+    Ok(Some(serde_json::from_str(&text)?))
 }
 
 /// `None` unless `peer` is a verified server that is alive.

@@ -16,7 +16,13 @@ use upkeep::k3s_binary::{ARCHITECTURE, Fault};
 
 /// The transition to `version` with the options of `new`. If no record says what k3s last ran with, the transition
 /// starts from the running k3s and the `active` options.
-fn change(paths: &Paths, active: &Config, new: &Config, role: Role, version: Option<Version>) -> Transition {
+fn planned_transition(
+    paths: &Paths,
+    active: &Config,
+    new: &Config,
+    role: Role,
+    version: Option<Version>,
+) -> Transition {
     let mut change = transition::to(paths, new, role, version);
     let has_run = enabled_role(active) == Some(role) && transition::has_joined(paths);
     if change.last.is_none() && has_run {
@@ -36,7 +42,7 @@ fn may_prepare_restore(paths: &Paths) -> bool {
 /// Judges a switch to a binary of this version.
 pub(super) fn judge_binary(paths: &Paths, config: &Config, version: Version) -> Result<(), Fault> {
     let Some(role) = enabled_role(config) else { return Ok(()) };
-    let mut change = change(paths, config, config, role, Some(version));
+    let mut change = planned_transition(paths, config, config, role, Some(version));
     if change.is_minor_upgrade() {
         change.oldest_server = transition::oldest_server(paths, config);
     }
@@ -77,9 +83,9 @@ fn expected_version(store: &Store, binary: &Binary) -> Option<Version> {
 /// The version that the image's list has for a changed `k3s_version`. Fails if this image cannot apply that setting.
 fn pinned_version(paths: &Paths, active: &NodeYaml, new: &NodeYaml) -> base::Result<Option<Version>> {
     let is_new = active.config.k3s_minor() != new.config.k3s_minor() || active.k3s_binary != new.k3s_binary;
-    let running = transition::record(paths).and_then(|setup| setup.version).map(|version| version.minor);
+    let running_minor = transition::record(paths).and_then(|setup| setup.version).map(|version| version.minor);
     let Some(minor) = new.config.k3s_minor() else { return Ok(None) };
-    if !is_new || Some(minor) == running || new.k3s_binary != K3sBinary::Unnamed {
+    if !is_new || Some(minor) == running_minor || new.k3s_binary != K3sBinary::Unnamed {
         return Ok(None);
     }
 
@@ -113,7 +119,7 @@ pub fn judge_settings(paths: &Paths, merged_node_yaml: &[u8]) -> base::Result<()
         Platform::Container => program().and_then(|program| subprocess::version(&program)),
     };
 
-    judge(&change(paths, &active.config, &new.config, role, version)).or_else(|objection| match objection {
+    judge(&planned_transition(paths, &active.config, &new.config, role, version)).or_else(|objection| match objection {
         Objection::NeedsRestore(_) if may_prepare_restore(paths) => Ok(()),
         Objection::ServersFirst(_) => Ok(()),
         Objection::NeedsRestore(refusal) | Objection::Refused(refusal) => Err(refusal.message.into()),

@@ -70,7 +70,8 @@ pub fn version_report(paths: &Paths, config: &Config) -> Option<VersionReport> {
 
     // A failed trial is forgotten when this machine gets a new list, while other machines may still have the old list.
     // So the failed release is also stored by itself.
-    let earlier = K3S_FAILED.intact(paths).flatten().filter(|failed| Some(*failed) > version);
+    let is_newer = |failed: &Version| version.is_none_or(|running| *failed > running);
+    let earlier = K3S_FAILED.intact(paths).flatten().filter(is_newer);
     Some(VersionReport { version, failed: failed_trial(paths).or(earlier) })
 }
 
@@ -151,8 +152,8 @@ impl<'a> Chooser<'a> {
         let discovery = &self.config.discovery;
         // In a container, the time since the boot is the host's.
         let is_machine = self.paths.is_machine();
-        let searched = if is_machine { clock::uptime().since(Time::ZERO) } else { self.began.elapsed() };
-        let has_searched = searched >= SEARCH_PERIOD || self.peers().iter().any(|peer| peer.connected);
+        let search_time = if is_machine { clock::uptime().since(Time::ZERO) } else { self.began.elapsed() };
+        let has_searched = search_time >= SEARCH_PERIOD || self.peers().iter().any(|peer| peer.connected);
 
         let recorded = transition::record(self.paths).and_then(|setup| setup.version);
         let situation = Situation {

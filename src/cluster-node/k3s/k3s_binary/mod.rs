@@ -55,7 +55,7 @@ const MUST_UNCORDON: &str = "/run/appliance/k3s-must-uncordon";
 /// How often the unit checks whether the mesh has come up, so that it can start its HTTP server.
 const MESH_POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// A program that only an image with the tools for k3s has.
-const TOOL: &str = "/usr/bin/conntrack";
+const CONNTRACK: &str = "/usr/bin/conntrack";
 /// The interval between two choices from the list.
 const CHOICE_INTERVAL: Duration = Duration::from_secs(55);
 const CHOICE_INTERVAL_WITHOUT_K3S: Duration = Duration::from_secs(5);
@@ -115,7 +115,7 @@ pub fn demand(paths: &Paths) -> Demand {
 /// What the running image has of k3s. A selected binary counts as part of the image, since its link has replaced the
 /// image's program.
 pub fn supply(paths: &Paths) -> Supply {
-    match (paths.resolve(Path::new(TOOL)).exists(), Store::new(paths).has_program()) {
+    match (paths.resolve(Path::new(CONNTRACK)).exists(), Store::new(paths).has_program()) {
         (false, _) => Supply::Nothing,
         (true, false) => Supply::Tools,
         (true, true) => Supply::Program,
@@ -195,9 +195,9 @@ pub fn fetch(paths: &Paths, run_checks: RunChecks, ask: AskMembers) -> Result<()
         let facts = host.facts(document.as_ref());
         host.follow_list(&mut keeper, &facts);
 
-        let is_served = facts.stored.is_empty() || host.serve(document.as_ref())?;
+        let waits_for_mesh = if facts.stored.is_empty() { false } else { !host.serve(document.as_ref())? };
         let action = match keeper.next(&facts) {
-            Action::Wait(pause) if !is_served => Action::Wait(pause.min(MESH_POLL_INTERVAL)),
+            Action::Wait(pause) if waits_for_mesh => Action::Wait(pause.min(MESH_POLL_INTERVAL)),
             Action::Exit if host.chooser.is_some() => Action::Wait(MESH_POLL_INTERVAL),
             action => action,
         };
@@ -268,7 +268,7 @@ impl Host<'_> {
     fn follow_list(&mut self, keeper: &mut Keeper, facts: &Facts) {
         let interval = if facts.has_program { CHOICE_INTERVAL } else { CHOICE_INTERVAL_WITHOUT_K3S };
         // A new choice must not interrupt a switch that is under way.
-        let is_due = self.chosen_at.is_none_or(|at| at.elapsed() >= interval && keeper.is_at_rest(facts));
+        let is_due = self.chosen_at.is_none_or(|chosen_at| chosen_at.elapsed() >= interval && keeper.is_at_rest(facts));
         if !is_due {
             return;
         }
@@ -306,7 +306,7 @@ impl Host<'_> {
             stored: self.store.list(),
             selected: self.store.selected(),
             has_program: self.store.has_program(),
-            has_tools: self.path(TOOL).exists() || self.paths.platform() == Platform::Container,
+            has_tools: self.path(CONNTRACK).exists() || self.paths.platform() == Platform::Container,
             has_run: self.paths.k3s_address().exists(),
             service: match supervisor::state("k3s") {
                 Some(ActiveState::Active) => Service::Up,
@@ -350,8 +350,8 @@ impl Host<'_> {
 
     fn perform(&self, action: Action, keeper: &mut Keeper) -> Result<(), Fault> {
         let unwritable = |error| self.store.unwritable(&error);
-        let mark = |path| files::replace(&self.path(path), "", false, Location::Run).map_err(unwritable);
-        let unmark = |path| fs::remove_file(self.path(path)).map_err(unwritable);
+        let set_flag = |path| files::replace(&self.path(path), "", false, Location::Run).map_err(unwritable);
+        let clear_flag = |path| fs::remove_file(self.path(path)).map_err(unwritable);
         match action {
             Action::Remove(binary) => fs::remove_file(self.store.path(binary)).map_err(unwritable),
             Action::Fetch(origin) => match &self.wanted {
@@ -392,13 +392,13 @@ impl Host<'_> {
                 // A failed write is ignored, so that a full disk does not keep the failed k3s running. After a reboot
                 // the stored trial leads here again.
                 drop(self.store.record(previous));
-                mark(MUST_RESTART)?;
+                set_flag(MUST_RESTART)?;
                 self.store.link(previous).map_err(unwritable)
             }
             Action::Drain => {
                 // A node that the owner has drained is not uncordoned afterwards.
                 if !self.paths.k3s_drained().exists() {
-                    mark(MUST_UNCORDON)?;
+                    set_flag(MUST_UNCORDON)?;
                 }
                 let outcome = drain_for_upgrade(self.paths, &self.config()?, DRAIN_TIMEOUT)
                     .map_err(|cause| Fault::Unavailable(cause.into()))?;
@@ -407,19 +407,19 @@ impl Host<'_> {
             }
             Action::Select(binary) => {
                 self.store.record(Some(binary)).map_err(unwritable)?;
-                mark(MUST_RESTART)?;
+                set_flag(MUST_RESTART)?;
                 self.store.link(Some(binary)).map_err(unwritable)
             }
             Action::Restart => {
                 info!("starting the selected k3s");
                 restart().map_err(|cause| Fault::Unavailable(format!("{cause}; run 'initctl reload', or reboot")))?;
-                unmark(MUST_RESTART)
+                clear_flag(MUST_RESTART)
             }
             // The owner has drained the node by stopping the unit k3s-node, so the node stays cordoned.
-            Action::Uncordon if supervisor::is_inactive("k3s-node") => unmark(MUST_UNCORDON),
+            Action::Uncordon if supervisor::is_inactive("k3s-node") => clear_flag(MUST_UNCORDON),
             Action::Uncordon => {
                 uncordon(self.paths, &self.config()?).map_err(|failure| Fault::Unavailable(failure.text))?;
-                unmark(MUST_UNCORDON)
+                clear_flag(MUST_UNCORDON)
             }
             Action::Wait(pause) => {
                 std::thread::sleep(pause);

@@ -46,11 +46,11 @@ pub(super) fn ask(paths: &Paths, config: &Config, peer: Ipv4Addr, binary: Checks
 
 /// Serves the stored binaries at this node's mesh address, until the program ends.
 pub(super) fn serve(paths: &Paths, store: &Store, own: Ipv4Addr, interface: &str) -> io::Result<()> {
-    let keys = paths.keyring();
+    let keyring_path = paths.keyring();
     let store = store.clone();
     // The keys are read for each request, because they may be rotated.
     let find = move |path: &str, client| {
-        let keys = keyring::read(&keys).ok()??;
+        let keys = keyring::read(&keyring_path).ok()??;
         let binary = requested(&keys, path, client, own)?;
         File::open(store.path(binary)).ok()
     };
@@ -73,6 +73,7 @@ mod tests {
         assert_eq!(requested(&keys(&[2; 32]), &path, client.into(), server), None);
         assert_eq!(requested(&rotating, &path, other.into(), server), None);
 
+        // Another checksum, and paths that end before the tag. The checksum has 64 digits, after the first slash.
         for path in [&path.replacen("07", "08", 1), &path[..65], &path[..66], "/../selected/00", "/", ""] {
             assert_eq!(requested(&rotating, path, client.into(), server), None, "{path}");
         }

@@ -196,7 +196,10 @@ impl Store {
 
         let mut header = [0; program::HEADER_BYTES];
         file.read_at(&mut header, 0).and_then(|_| file.sync_all()).map_err(unwritable)?;
-        program::obstacle(&header, ARCHITECTURE).map_or(Ok(()), |cause| Err(Fault::Unusable(cause)))
+        match program::obstacle(&header, ARCHITECTURE) {
+            Some(cause) => Err(Fault::Unusable(cause)),
+            None => Ok(()),
+        }
     }
 
     /// Fails unless the disk has room for `bytes` and the reserve.
@@ -275,6 +278,7 @@ mod tests {
         let root = scratch.path().to_owned();
         let store = Store::new(&Paths::new(root.clone()));
         let page = Checksum(Sha256::digest("<html>").into());
+        // Receives a stream whose first read returns the page, and whose second read returns `end`.
         let fault = |wanted, total, end: base::Result<usize>| {
             let mut results = [Ok(6), end].into_iter();
             let read = Box::new(move |buffer: &mut [u8]| {

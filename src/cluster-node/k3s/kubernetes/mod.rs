@@ -40,7 +40,10 @@ pub(crate) fn deadline() -> Instant {
 pub(crate) fn name(paths: &Paths, config: &Config, role: Role) -> Result<String, Failure> {
     let name = Node::with_config(paths, config)?.name.to_ascii_lowercase();
     let id = name_suffix(paths, extra(config, role)).filter(|id| !id.is_empty());
-    Ok(id.map_or_else(|| name.clone(), |id| format!("{name}-{id}")))
+    match id {
+        Some(id) => Ok(format!("{name}-{id}")),
+        None => Ok(name),
+    }
 }
 
 /// Reads one of k3s's kubeconfigs, and the files that it names.

@@ -17,8 +17,8 @@ use node::Paths;
 
 /// Applies the repair. Returns the log line (`None` if nothing outside this process changed), or the cause of the
 /// failure.
-pub fn perform(paths: &Paths, act: &Fix) -> base::Result<Option<String>> {
-    match act {
+pub fn perform(paths: &Paths, fix: &Fix) -> base::Result<Option<String>> {
+    match fix {
         Fix::Device { path, major, minor } => {
             let mode = Mode::S_IRUSR | Mode::S_IWUSR;
             let device = makedev(u64::from(*major), u64::from(*minor));
@@ -129,7 +129,8 @@ fn writable(path: &str) -> base::Result<Option<String>> {
     let mut flags = MsFlags::MS_REMOUNT;
     // A bind remount cannot make a read-only superblock writable. So a read-only sysfs gets a full remount, which is
     // safe because its superblock belongs to this network namespace.
-    flags.set(MsFlags::MS_BIND, found.fstype != "sysfs" || !found.super_options.iter().any(|option| option == "ro"));
+    let is_read_only_sysfs = found.fstype == "sysfs" && found.super_options.iter().any(|option| option == "ro");
+    flags.set(MsFlags::MS_BIND, !is_read_only_sysfs);
     for (option, flag) in [("nosuid", MsFlags::MS_NOSUID), ("nodev", MsFlags::MS_NODEV), ("noexec", MsFlags::MS_NOEXEC)]
     {
         flags.set(flag, found.has(option));
@@ -156,7 +157,7 @@ fn module(name: &str) -> base::Result<Option<String>> {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn a_value_that_is_there_is_not_written_again() {
+    fn a_sysctl_that_has_its_value_is_not_written() {
         // The kernel refuses every write to this setting.
         assert_eq!(super::sysctl("kernel.ostype", "Linux").ok(), Some(None));
         assert!(super::sysctl("kernel.ostype", "another").is_err());

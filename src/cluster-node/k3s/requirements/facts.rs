@@ -41,7 +41,7 @@ pub(super) fn inspect(
     arguments: Vec<(&'static str, String)>,
 ) -> Facts {
     let text = |path: &str| fs::read_to_string(resolve_path(paths, path)).unwrap_or_default();
-    let there = |path: &str| resolve_path(paths, path).exists();
+    let exists = |path: &str| resolve_path(paths, path).exists();
     let interface = plan.config.networking.interface.clone();
     let (link, networks) = links(&interface);
     Facts {
@@ -72,16 +72,16 @@ pub(super) fn inspect(
         ranges: plan.ranges,
         routed: is_routed(plan.ranges.services.first()),
         password: Password {
-            exists: there("/etc/rancher/node/password"),
+            exists: exists("/etc/rancher/node/password"),
             is_empty: registration::is_password_empty(paths),
-            has_directory: there("/etc/rancher/node"),
-            in_data: there("/var/lib/rancher/k3s/node/password"),
-            joined: there(rename::KUBELET_CERTIFICATE),
+            has_directory: exists("/etc/rancher/node"),
+            in_data: exists("/var/lib/rancher/k3s/node/password"),
+            joined: exists(rename::KUBELET_CERTIFICATE),
         },
         machine_id: fs::read_to_string(resolve_path(paths, "/etc/machine-id")).ok().map(|text| text.trim().to_owned()),
         own_machine_id: machine_id(plan.own.as_ref().map_or(&plan.name, |(id, _)| id)),
         clock: clock(),
-        present: CHECKED_PATHS.iter().filter(|path| there(path)).map(|path| (*path).to_owned()).collect(),
+        present: CHECKED_PATHS.iter().filter(|path| exists(path)).map(|path| (*path).to_owned()).collect(),
         hosts: text("/etc/hosts"),
         pid1: text("/proc/1/comm").trim().to_owned(),
         version: plan.version,

@@ -52,29 +52,31 @@ impl Plan {
         for _ in 0..MAX_REPAIR_ROUNDS {
             let findings = plan(&facts, &failed_fixes).into_iter();
             let wanted = findings.filter(|finding| !self.ignored.contains(finding.name));
-            let acts: Vec<Fix> = wanted.flat_map(|finding| finding.fixes).collect();
-            if acts.is_empty() {
+            let fixes: Vec<Fix> = wanted.flat_map(|finding| finding.fixes).collect();
+            if fixes.is_empty() {
                 break;
             }
 
-            for act in acts {
+            for fix in fixes {
                 // A repair that is wanted a second time has not worked.
-                let result = if done.contains(&act) {
+                let result = if done.contains(&fix) {
                     Err("it had no effect".into())
-                } else if let Fix::Argument { key, value } = &act {
+                } else if let Fix::Argument { key, value } = &fix {
                     arguments.push((*key, value.clone()));
                     Ok(None)
                 } else {
-                    changes::perform(paths, &act)
+                    changes::perform(paths, &fix)
                 };
                 match result {
                     Ok(change) => {
                         if let Some(change) = change {
                             info!("{change}");
                         }
-                        done.insert(act);
+                        done.insert(fix);
                     }
-                    Err(cause) => drop(failed_fixes.insert(act, cause)),
+                    Err(cause) => {
+                        failed_fixes.insert(fix, cause);
+                    }
                 }
             }
 
@@ -85,11 +87,11 @@ impl Plan {
         }
 
         self.judge(&plan(&facts, &failed_fixes), true)?;
-        if let Some(act) = accept_v1(&facts)
+        if let Some(fix) = accept_v1(&facts)
             && self.ignored.contains("cgroup-v2")
         {
-            let change_line = changes::perform(paths, &act).map_err(|cause| {
-                Failure::configuration(format!("unable to {act}: {cause}; without it kubelet refuses cgroup v1"))
+            let change_line = changes::perform(paths, &fix).map_err(|cause| {
+                Failure::configuration(format!("unable to {fix}: {cause}; without it kubelet refuses cgroup v1"))
             })?;
             if let Some(change) = change_line {
                 info!("{change}");
@@ -117,8 +119,8 @@ impl Plan {
         finding.is_obstacle() && !self.ignored.contains(finding.name)
     }
 
-    /// Fails if a finding prevents k3s from starting. If this `is_final` check follows the repairs, also logs the other
-    /// needs that could not be met.
+    /// Fails if a finding prevents k3s from starting. With `is_final`, for the check after the repairs, also logs the
+    /// other needs that could not be met.
     fn judge(&self, findings: &[Finding], is_final: bool) -> Result<(), Failure> {
         let mut obstacles = Vec::new();
         for finding in findings.iter().filter(|finding| finding.state == State::Cannot) {
@@ -139,22 +141,22 @@ impl Plan {
         for line in obstacles {
             error!("{line}");
         }
-        Err(Failure { code: code(&names), text })
+        Err(Failure { code: exit_code(&names), text })
     }
 }
 
 /// The exit code for these obstacles: 1 if all of them may disappear without intervention.
-fn code(names: &[&str]) -> u8 {
+fn exit_code(names: &[&str]) -> u8 {
     if names.iter().all(|name| TRANSIENT_FINDINGS.contains(name)) { 1 } else { EXIT_CONFIG }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::code;
+    use super::exit_code;
 
     #[test]
-    fn what_passes_is_tried_again() {
-        assert_eq!([code(&["wg0"]), code(&["clock", "wg0"])], [1, 1]);
-        assert_eq!([code(&["kmsg"]), code(&["wg0", "kmsg"])], [78, 78]);
+    fn only_transient_obstacles_exit_with_code_1() {
+        assert_eq!([exit_code(&["wg0"]), exit_code(&["clock", "wg0"])], [1, 1]);
+        assert_eq!([exit_code(&["kmsg"]), exit_code(&["wg0", "kmsg"])], [78, 78]);
     }
 }

@@ -68,20 +68,20 @@ fn skipped(check: bool, why: &str) -> Result<(), Failure> {
 }
 
 /// Prints the findings, as JSON if `json`. Fails if one of them prevents k3s from starting.
-fn show(paths: &Paths, shown: &Plan, facts: &Facts, json: bool) -> Result<(), Failure> {
+fn show(paths: &Paths, settings: &Plan, facts: &Facts, json: bool) -> Result<(), Failure> {
     let findings = plan(facts, &Failures::new());
     if json {
         print_json(&serde_json::json!({
             "version": 1,
-            "role": shown.role,
-            "ignored": shown.ignored,
+            "role": settings.role,
+            "ignored": settings.ignored,
             "findings": findings,
         }))?;
     } else {
         print_text(&paths.platform().advice(&table::table(&findings)))?;
     }
 
-    match findings.iter().filter(|finding| shown.stops(finding)).count() {
+    match findings.iter().filter(|finding| settings.stops(finding)).count() {
         0 => Ok(()),
         count => Err(Failure {
             code: 1,

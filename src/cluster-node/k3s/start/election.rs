@@ -19,8 +19,10 @@ const QUIET_PERIOD: Duration = Duration::from_secs(3);
 pub struct Election<'a> {
     paths: &'a Paths,
     own: Server,
-    /// The ids of the other servers that are alive, and the time of the last change.
-    present: (Vec<String>, Instant),
+    /// The ids of the other servers that are alive.
+    present: Vec<String>,
+    /// When `present` last changed.
+    changed_at: Instant,
     last_reason: String,
 }
 
@@ -43,13 +45,14 @@ impl Election<'_> {
         }
 
         let own = Server { id: id.to_owned(), name: name.to_owned(), alive: true, ballot };
-        let election = Election { paths, own, present: (Vec::new(), Instant::now()), last_reason: String::new() };
+        let election =
+            Election { paths, own, present: Vec::new(), changed_at: Instant::now(), last_reason: String::new() };
         election.publish_tag(&election.own.ballot.tag())?;
         Ok(election)
     }
 
-    /// Votes if the conditions are met. `Ok(())` means that this node bootstraps the cluster. With `Err` the caller
-    /// calls again when gossip shows a change, or after the given time if there is one.
+    /// Votes if the conditions are met. An inner `Ok` means that this node bootstraps the cluster. After an inner
+    /// `Err` the caller calls again when gossip shows a change, or after the given time if there is one.
     pub fn turn(&mut self, document: Option<&Document>) -> Result<Result<(), Option<Duration>>, Failure> {
         let Some(document) = document else {
             self.report_waiting("gossip has not shown the other nodes yet");
@@ -59,11 +62,12 @@ impl Election<'_> {
         let others = others(document);
         let mut present: Vec<_> = others.iter().filter(|other| other.alive).map(|other| other.id.clone()).collect();
         present.sort_unstable();
-        if self.present.0 != present {
-            self.present = (present, Instant::now());
+        if self.present != present {
+            self.present = present;
+            self.changed_at = Instant::now();
         }
 
-        let quiet_time_left = QUIET_PERIOD.checked_sub(self.present.1.elapsed()).filter(|left| !left.is_zero());
+        let quiet_time_left = QUIET_PERIOD.checked_sub(self.changed_at.elapsed()).filter(|left| !left.is_zero());
         loop {
             match step(&self.own, &others, quiet_time_left.is_none()) {
                 Step::Wait(why) => {

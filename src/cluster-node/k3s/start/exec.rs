@@ -42,10 +42,10 @@ pub(super) fn start(paths: &Paths, plan: &Plan, binary: &Path, facts: &Facts) ->
     address_change::store(paths, address);
     // From here on `node-agent start` restarts k3s if the address changes. It did not do so while this process waited
     // for a server, so the configuration and the address are loaded once more.
-    let now = Node::load(paths)?.address;
-    if now != address {
+    let present_address = Node::load(paths)?.address;
+    if present_address != address {
         return Err(Failure::internal(format!(
-            "unable to start k3s with {address}: this node is at {now}; trying again"
+            "unable to start k3s with {address}: this node is at {present_address}; trying again"
         )));
     }
 

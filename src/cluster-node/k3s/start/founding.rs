@@ -66,7 +66,7 @@ impl Founding {
             // A seed with this node's own name does not count: all nodes may have the same list of seeds, with only the
             // first node's name.
             let is_own = |seed: &String| seed.split([':', '.']).next() == Some(document.own.name.as_str());
-            seen.has_seeds = !document.asking.iter().all(is_own);
+            seen.has_seeds = document.asking.iter().any(|seed| !is_own(seed));
 
             for (_, peer) in peer_clocks::reachable(document) {
                 seen.connected = self.connected_since.get_or_insert_with(Instant::now).elapsed();

@@ -48,14 +48,16 @@ pub(super) fn choose_start(paths: &Paths, plan: &Plan, has_data: bool) -> Result
     let expect = plan.config.discovery.expect;
     let silent = silent_servers(paths);
     let mut choice = Choice { role: plan.role, bootstrap: plan.bootstrap, expect, has_data, stored, silent };
-    let voter = choice.election_size().zip(plan.own.as_ref());
-    let mut election = voter.map(|(size, (id, _))| Election::new(paths, id, &plan.name, size)).transpose()?;
+    let mut election = match (choice.election_size(), &plan.own) {
+        (Some(size), Some((id, _))) => Some(Election::new(paths, id, &plan.name, size)?),
+        _ => None,
+    };
     let mut founding = if plan.bootstrap { Founding::new(paths, plan) } else { None };
     let mut watch = None;
 
     loop {
         let document = Document::read(paths).ok().flatten();
-        let mut shown = document.as_ref().map(shown).unwrap_or_default();
+        let mut shown = document.as_ref().map(shown_servers).unwrap_or_default();
         let mut accepting: Vec<_> = to_probe(&shown).into_iter().filter(|server| accepts(*server)).collect();
 
         let living = Vec::from_iter(shown.iter().filter(|(_, is_alive)| *is_alive).map(|(server, _)| *server));
@@ -165,7 +167,7 @@ fn watch_directory(file: &Path) -> nix::Result<Inotify> {
 }
 
 /// The k3s servers among the verified members, each with whether it is alive.
-fn shown(document: &Document) -> Vec<(Ipv4Addr, bool)> {
+fn shown_servers(document: &Document) -> Vec<(Ipv4Addr, bool)> {
     let servers =
         document.peers.iter().filter(|peer| peer.verified && peer.k3s.as_deref() == Some(Role::Server.word()));
     servers.filter_map(|peer| Some((peer.address?, peer.status == "alive"))).collect()

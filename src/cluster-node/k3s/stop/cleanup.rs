@@ -66,7 +66,8 @@ pub fn down(host: &Host) -> Result<(), Failure> {
     if let Some(mut farewell) = farewell
         && not_removed.is_empty()
     {
-        farewell.confirm_ends(paths, (started + budget.api()).min(Instant::now() + budget.withdrawal()));
+        let api_deadline = started + budget.api();
+        farewell.confirm_ends(paths, api_deadline.min(Instant::now() + budget.withdrawal()));
     }
 
     let runtime = Builder::new_current_thread().enable_all().build();
@@ -77,7 +78,11 @@ pub fn down(host: &Host) -> Result<(), Failure> {
     }
     // Skip the iptables cleanup at shutdown: the rules go with the network namespace, and the pods need the time.
     if !budget.is_shutdown() {
-        not_removed.extend(iptables::TOOLS.iter().filter_map(|tool| remove_rules(paths, tool).err()).map(String::from));
+        for tool in iptables::TOOLS {
+            if let Err(error) = remove_rules(paths, tool) {
+                not_removed.push(String::from(error));
+            }
+        }
     }
 
     let Some(last) = not_removed.pop() else { return Ok(()) };
@@ -177,9 +182,9 @@ fn remove_leftovers(paths: &Paths, left: &mut Vec<String>) {
         info!("unmounted {} mounts of pods", points.len());
     }
 
-    let directory = paths.resolve(Path::new(NAMESPACES.0));
-    for entry in files::entries(directory) {
-        if entry.file_name().to_string_lossy().starts_with(NAMESPACES.1)
+    let (namespace_directory, pod_prefix) = NAMESPACES;
+    for entry in files::entries(paths.resolve(Path::new(namespace_directory))) {
+        if entry.file_name().to_string_lossy().starts_with(pod_prefix)
             && let Err(error) = fs::remove_file(entry.path())
         {
             left.push(format!("{}: {error}", entry.path().display()));

@@ -145,8 +145,9 @@ impl Running {
         // first in PATH.
         let stat = fs::read(format!("/proc/{}/stat", self.pid)).unwrap_or_default();
         let shim = ProcStat::parse(&stat).and_then(|stat| fs::read_link(format!("/proc/{}/exe", stat.parent)).ok());
-        let beside = shim.as_deref().and_then(Path::parent).map(|it| format!("{}:", it.display())).unwrap_or_default();
-        let path = beside + &environment::path(&std::env::var("PATH").unwrap_or_default());
+        let shim_directory = shim.as_deref().and_then(Path::parent);
+        let path_prefix = shim_directory.map(|directory| format!("{}:", directory.display())).unwrap_or_default();
+        let path = path_prefix + &environment::path(&std::env::var("PATH").unwrap_or_default());
 
         let mut command = Command::new(runtime);
         command.env_clear().env("PATH", path).arg("--root").arg(paths.resolve(Path::new(RUNC_ROOT)));

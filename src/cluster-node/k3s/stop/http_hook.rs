@@ -26,7 +26,9 @@ fn request(get: &HttpGet, host: &str) -> io::Result<()> {
     let agent = config.max_redirects(0).http_status_as_error(false).build().new_agent();
 
     let scheme = if get.is_https { "https" } else { "http" };
-    let request = agent.get(format!("{scheme}://{host}:{}{}", get.port, get.path));
-    let request = get.headers.iter().fold(request, |request, (name, value)| request.header(name, value));
+    let mut request = agent.get(format!("{scheme}://{host}:{}{}", get.port, get.path));
+    for (name, value) in &get.headers {
+        request = request.header(name, value);
+    }
     request.call().map(drop).map_err(ureq::Error::into_io)
 }

@@ -78,7 +78,8 @@ fn watch(paths: &Paths, containers: &[Running], is_shutdown: bool, reports: &Rec
         }
         match reports.recv_timeout(POLL_INTERVAL) {
             Ok(report) => apply(report, &mut removed, &mut killed),
-            Err(error) => is_over = error == RecvTimeoutError::Disconnected,
+            Err(RecvTimeoutError::Disconnected) => is_over = true,
+            Err(RecvTimeoutError::Timeout) => {}
         }
     }
 
@@ -106,8 +107,7 @@ fn update(paths: &Paths, change: impl FnOnce(&mut KilledPods, &Boot, UnixTime)) 
     }
 }
 
-/// Records that this boot has begun, which starts the time for which the pods that the last shutdown has killed are
-/// listed.
+/// Records that this boot has begun. The pods that the last shutdown has killed are listed for a time from now on.
 pub(super) fn enter_boot(paths: &Paths) {
     update(paths, KilledPods::enter);
 }

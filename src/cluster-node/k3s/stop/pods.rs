@@ -149,11 +149,11 @@ pub(super) fn root(paths: &Paths) -> String {
 /// The pids of the processes whose executable's path `matches_path` accepts. Processes in containers may have the same
 /// path, so other pid namespaces are skipped.
 pub(super) fn processes(matches_path: impl Fn(&str) -> bool) -> Vec<i32> {
-    let space = |pid: &str| fs::read_link(format!("/proc/{pid}/ns/pid")).ok();
-    let own = space("self");
-    let runs =
+    let pid_namespace = |pid: &str| fs::read_link(format!("/proc/{pid}/ns/pid")).ok();
+    let own = pid_namespace("self");
+    let has_matching_exe =
         |pid: &i32| fs::read_link(format!("/proc/{pid}/exe")).is_ok_and(|exe| exe.to_str().is_some_and(&matches_path));
-    pids().filter(|pid| runs(pid) && space(&pid.to_string()) == own).collect()
+    pids().filter(|pid| has_matching_exe(pid) && pid_namespace(&pid.to_string()) == own).collect()
 }
 
 fn pids() -> impl Iterator<Item = i32> {
@@ -176,9 +176,9 @@ fn parent_of(pid: i32) -> Option<i32> {
 fn kill_all(cgroups: &[PathBuf], find_processes: impl Fn() -> BTreeSet<i32>) -> BTreeSet<i32> {
     let until = Instant::now() + KILL_TIMEOUT;
     loop {
-        let now = find_processes();
-        if now.is_empty() || Instant::now() >= until {
-            return now;
+        let remaining = find_processes();
+        if remaining.is_empty() || Instant::now() >= until {
+            return remaining;
         }
 
         // cgroup v2 has this file since Linux 5.14. No process can escape it by a fork.
@@ -186,7 +186,7 @@ fn kill_all(cgroups: &[PathBuf], find_processes: impl Fn() -> BTreeSet<i32>) -> 
         for cgroup in cgroups {
             drop(fs::write(cgroup.join("cgroup.kill"), "1"));
         }
-        for pid in now {
+        for pid in remaining {
             send(pid, Signal::SIGKILL);
         }
         sleep(POLL_INTERVAL);
@@ -222,8 +222,8 @@ fn members(cgroup: &Path) -> Vec<i32> {
 
 /// Removes the cgroup and all below it. Appends it to `left` if it remains.
 fn remove(cgroup: &Path, left: &mut Vec<String>) {
-    fn inner(cgroup: &Path) {
-        for_each_child(cgroup, inner);
+    fn remove_tree(cgroup: &Path) {
+        for_each_child(cgroup, remove_tree);
         // The caller checks whether the topmost one is gone.
         drop(fs::remove_dir(cgroup));
     }
@@ -231,7 +231,7 @@ fn remove(cgroup: &Path, left: &mut Vec<String>) {
     // A killed process leaves its cgroup a moment after it has exited.
     let until = Instant::now() + KILL_TIMEOUT;
     loop {
-        inner(cgroup);
+        remove_tree(cgroup);
         if !cgroup.exists() {
             return;
         }
@@ -267,7 +267,7 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn pods_among_which_are_processes_of_the_host_are_not_ended() {
+    fn a_cgroup_with_processes_of_the_host_is_not_killed() {
         let scratch = tempfile::tempdir().unwrap();
         let tree = scratch.path().to_owned();
         let cgroup = tree.join("kubepods");

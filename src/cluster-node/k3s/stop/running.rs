@@ -53,7 +53,8 @@ impl Running {
     fn find(bundle: PathBuf) -> Option<Running> {
         let id = bundle.file_name()?.to_str()?.to_owned();
         let pid = fs::read_to_string(bundle.join("init.pid")).ok()?.trim().parse().ok()?;
-        Some(Running { id, bundle, pid, container: Container::default() }).filter(Running::is_alive)
+        let running = Running { id, bundle, pid, container: Container::default() };
+        running.is_alive().then_some(running)
     }
 
     fn is_sandbox(&self) -> bool {
@@ -84,5 +85,6 @@ pub fn grace_period_findings(paths: &Paths, _: Option<&config::Config>) -> Vec<F
     }
 
     let known = Running::all(paths).into_iter().flatten().filter(Running::is_known);
-    Vec::from_iter(limit.finding(&known.map(|running| (running.container.pod, running.container.grace)).collect()))
+    let grace_periods = known.map(|running| (running.container.pod, running.container.grace));
+    Vec::from_iter(limit.finding(&grace_periods.collect()))
 }

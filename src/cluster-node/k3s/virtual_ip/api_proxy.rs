@@ -49,8 +49,11 @@ pub(super) async fn serve(paths: Paths, listener: TcpListener) {
             continue;
         };
         while let Some(ended) = connections.try_join_next_with_id() {
-            let ended = ended.map_or_else(|error| error.id(), |(id, _)| id);
-            clients.retain(|(id, _)| *id != ended);
+            let ended_id = match ended {
+                Ok((id, _)) => id,
+                Err(error) => error.id(),
+            };
+            clients.retain(|(id, _)| *id != ended_id);
         }
         let of_client = clients.iter().filter(|(_, client)| *client == from.ip()).count();
         if clients.len() < MAX_CONNECTIONS && of_client < MAX_CONNECTIONS_PER_CLIENT {
@@ -102,7 +105,9 @@ async fn first_to_answer(servers: Vec<Ipv4Addr>, hello: Vec<u8>) -> io::Result<T
         }
         match timeout(ATTEMPT_DELAY, attempts.join_next()).await {
             Ok(Some(Ok(Ok(stream)))) => return Ok(stream),
+            // No attempt is left: all servers have failed.
             Ok(None) => return Err(ErrorKind::HostUnreachable.into()),
+            // An attempt has failed, or none has ended within the delay.
             Ok(Some(_)) | Err(_) => {}
         }
     }

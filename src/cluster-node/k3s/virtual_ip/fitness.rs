@@ -25,7 +25,8 @@ pub(super) async fn follow(paths: Paths, sender: watch::Sender<Fitness>) {
         let is_kubelet_up = matches!(timeout(KUBELET_TIMEOUT, kubelet_is_healthy()).await, Ok(Ok(true)));
         sender.send_replace(match Document::read(&paths).ok().flatten() {
             Some(report) if report.expelled_by.is_some() => Fitness::Leaving,
-            report if report.as_ref().is_none_or(is_isolated) => Fitness::Isolated,
+            Some(report) if is_isolated(&report) => Fitness::Isolated,
+            None => Fitness::Isolated,
             _ if is_kubelet_up && has_service_lb(&paths) => Fitness::Healthy,
             _ if is_kubelet_up => Fitness::NoServiceLb,
             _ => Fitness::K3sDown,

@@ -57,6 +57,6 @@ pub(crate) fn end(paths: &Paths) {
 /// because a cordon outlasts a reboot, and the file of [`begin`] does not.
 pub(super) fn is_wanted(paths: &Paths) -> bool {
     let offered_until = std::fs::read_to_string(paths.virtual_ip_offer()).ok().and_then(|text| text.parse().ok());
-    let is_offered = offered_until.map(Time::from_secs) > Some(clock::uptime());
+    let is_offered = offered_until.map(Time::from_secs).is_some_and(|until| until > clock::uptime());
     is_offered || paths.virtual_ip_handover().exists() || paths.k3s_drained().exists()
 }

@@ -43,15 +43,11 @@ impl Lan {
         let name = entry.interface_name.split(':').next().unwrap_or_default();
         let link_of = |entry: &InterfaceAddress| entry.address?.as_link_addr().copied();
         let own_macs = all.iter().filter_map(|entry| link_of(entry)?.addr()).collect();
-        Ok(all.iter().filter(|entry| entry.interface_name == name).find_map(link_of).and_then(|link| {
-            Some(Lan {
-                name: name.to_owned(),
-                index: link.ifindex().try_into().ok()?,
-                mac: link.addr()?,
-                own_macs,
-                link,
-            })
-        }))
+        let Some(link) = all.iter().filter(|entry| entry.interface_name == name).find_map(link_of) else {
+            return Ok(None);
+        };
+        let (Ok(index), Some(mac)) = (u32::try_from(link.ifindex()), link.addr()) else { return Ok(None) };
+        Ok(Some(Lan { name: name.to_owned(), index, mac, own_macs, link }))
     }
 }
 

@@ -88,19 +88,28 @@ struct Candidate {
     reported: Option<State>,
 }
 
+/// The state to report when `error` has ended this node's part in the election.
+fn state_after(error: &io::Error) -> State {
+    if matches!(error.raw_os_error(), Some(libc::ENETDOWN | libc::ENODEV)) {
+        return State::OtherNetwork;
+    }
+
+    let why = match error.kind() {
+        ErrorKind::PermissionDenied => "give the node the capabilities NET_ADMIN and NET_RAW".to_owned(),
+        ErrorKind::AddrInUse => format!("another program listens on TCP port {API_PORT}; stop it"),
+        _ => reason(error),
+    };
+    State::Failed { why }
+}
+
 impl Candidate {
     async fn run(mut self) {
         while !self.must_stop.load(Ordering::Relaxed) {
-            let why = match self.attend().await {
+            let state = match self.attend().await {
                 Ok(()) => continue,
-                Err(error) if matches!(error.raw_os_error(), Some(libc::ENETDOWN | libc::ENODEV)) => None,
-                Err(error) => Some(match error.kind() {
-                    ErrorKind::PermissionDenied => "give the node the capabilities NET_ADMIN and NET_RAW".to_owned(),
-                    ErrorKind::AddrInUse => format!("another program listens on TCP port {API_PORT}; stop it"),
-                    _ => reason(&error),
-                }),
+                Err(error) => state_after(&error),
             };
-            self.report(why.map_or(State::OtherNetwork, |why| State::Failed { why }));
+            self.report(state);
             sleep(REFRESH_INTERVAL).await;
         }
         self.report(State::Vacant);

@@ -71,7 +71,10 @@ impl Task for Contact {
 
 /// Whether the API has answered. "Not found" is an answer, too.
 fn is_answer<T>(result: &Result<T, api::Error>) -> bool {
-    result.as_ref().err().is_none_or(api::Error::is_not_found)
+    match result {
+        Ok(_) => true,
+        Err(error) => error.is_not_found(),
+    }
 }
 
 /// The server that k3s was started with, if that is gone, and another one that answers.

@@ -119,13 +119,13 @@ pub fn strict_budgets(paths: &Paths, config: &Config) -> Option<Vec<String>> {
 /// The members, as the agent has last reported them.
 pub(super) fn members(paths: &Paths) -> Option<Members> {
     let Document { own, peers, missing, .. } = Document::read(paths).ok()??;
-    let peers = || peers.iter().filter(|peer| peer.verified);
-    let names = peers().map(|peer| &peer.name).chain(missing.iter().map(|it| &it.name)).chain([&own.name]);
-    let alive = peers().filter(|peer| peer.status == Status::Alive.word()).filter_map(|peer| peer.address);
+    let verified = || peers.iter().filter(|peer| peer.verified);
+    let names = verified().map(|peer| &peer.name).chain(missing.iter().map(|it| &it.name)).chain([&own.name]);
+    let alive = verified().filter(|peer| peer.status == Status::Alive.word()).filter_map(|peer| peer.address);
     Some(Members {
         names: names.map(|name| name.to_ascii_lowercase()).collect(),
         alive: alive.chain([own.address]).map(|address| address.to_string()).collect(),
-        outer: peers().filter_map(|peer| Some(peer.endpoint?.ip().to_string())).collect(),
+        outer: verified().filter_map(|peer| Some(peer.endpoint?.ip().to_string())).collect(),
     })
 }
 
@@ -172,7 +172,8 @@ impl Reading {
     ) -> Result<Reading, api::Error> {
         let had_finding = |last: &Stored| last.inspection.findings.iter().any(|it| it.kind == Kind::Kubernetes);
         let with_rest = last.as_ref().is_none_or(had_finding);
-        let mut objects = reader.objects(last.is_none(), with_rest)?;
+        let with_pods = last.is_none();
+        let mut objects = reader.objects(with_pods, with_rest)?;
         let workloads = if scope == Scope::NoWorkloads { None } else { reader.workloads(moment) };
 
         if let Some(Stored { mut focus, .. }) = last {

@@ -99,7 +99,10 @@ impl Inspector {
 
         // If the API refuses all writes, no server can get the Lease. Each server then acts as its holder, and inspects
         // the cluster.
-        let refusal = written.as_ref().and_then(|result| lease::refusal(result.as_ref().err()?));
+        let refusal = match &written {
+            Some(Err(error)) => lease::refusal(error),
+            Some(Ok(())) | None => None,
+        };
         let is_holder = matches!(written, Some(Ok(()))) || refusal.is_some();
         if is_holder != self.is_holder {
             self.is_holder = is_holder;

@@ -58,6 +58,7 @@ impl Task for Ports {
 /// Returns whether kube-proxy blocks one of the node's own ports.
 fn unblock(paths: &Paths, host: &Host) -> base::Result<bool> {
     let [ipv4, ipv6] = iptables::TOOLS.map(|tool| iptables::run(paths, tool, "save", &["-t", "filter"], ""));
-    // The kernel may lack IPv6.
-    firewall::unblock(host, &(ipv4? + &ipv6.unwrap_or_default()))
+    // Only an error for IPv4 counts: the kernel may lack IPv6.
+    let saved_rules = ipv4? + &ipv6.unwrap_or_default();
+    firewall::unblock(host, &saved_rules)
 }

@@ -28,8 +28,13 @@ impl Reader {
     pub(super) fn find(paths: &Paths, config: &Config, timeout: Duration) -> Option<Reader> {
         let kubelet = Api::of_kubelet(paths, config).ok()??;
         let admin = Api::of_admin(paths, config).ok()?;
-        let with = |file| kubelet.with_credentials(file).map(|component| admin.clone().unwrap_or(component));
-        Some(Reader { proxy: with(PROXY_KUBECONFIG)?, controller: with(CONTROLLER_KUBECONFIG)?, admin, timeout })
+        let client_for = |file| kubelet.with_credentials(file).map(|component| admin.clone().unwrap_or(component));
+        Some(Reader {
+            proxy: client_for(PROXY_KUBECONFIG)?,
+            controller: client_for(CONTROLLER_KUBECONFIG)?,
+            admin,
+            timeout,
+        })
     }
 
     /// The nodes. Also all pods if `with_pods`, and the Services and disruption budgets if `with_rest`.
@@ -87,6 +92,7 @@ impl Reader {
     }
 }
 
+/// Waits for the list that a thread reads. Without a thread, the list is empty.
 pub(super) fn join<T>(thread: Option<ScopedJoinHandle<'_, Result<Vec<T>, api::Error>>>) -> Result<Vec<T>, api::Error> {
     thread.map_or(Ok(Vec::new()), answer_of)
 }

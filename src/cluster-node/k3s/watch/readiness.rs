@@ -91,7 +91,7 @@ fn failures(paths: &Paths) -> Option<String> {
         unit.history.iter().filter(|entry| UnixTime::from_millis(entry.at) + FAILURE_PERIOD > clock::unix_time());
     let failures: Vec<_> = recent.filter(|entry| entry.state == UnitState::Backoff).collect();
 
-    let (what, why) = match failures.last() {
+    let (what, unit_cause) = match failures.last() {
         _ if unit.state == UnitState::Failed => ("has failed", &unit.why),
         Some(last) if failures.len() > 1 && unit.state == UnitState::Up => {
             ("is up, but has failed repeatedly", &last.why)
@@ -99,8 +99,10 @@ fn failures(paths: &Paths) -> Option<String> {
         Some(last) if failures.len() > 1 => ("keeps failing", &last.why),
         _ => return None,
     };
-    let why = Step::K3s.failure(paths).or_else(|| why.clone());
-    Some(format!("k3s {what}{}", why.map(|why| format!(": {why}")).unwrap_or_default()))
+    match Step::K3s.failure(paths).or_else(|| unit_cause.clone()) {
+        Some(why) => Some(format!("k3s {what}: {why}")),
+        None => Some(format!("k3s {what}")),
+    }
 }
 
 /// The name of this node in Kubernetes, and whether it is a server; `None` as for [`condition`].

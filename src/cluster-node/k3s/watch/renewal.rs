@@ -58,15 +58,18 @@ pub(super) fn advance(
     // is no longer needed.
     lease::release(paths, Reason::Certificates);
 
-    let mut node = Performer { paths, config, role, api: &api, checks };
+    let mut performer = Performer { paths, config, role, api: &api, checks };
     let unable =
         |cause: &dyn Display| Some(format!("unable to renew the certificates of k3s yet: {cause}; trying again"));
-    match renewal.step(&facts, &mut node) {
+    match renewal.step(&facts, &mut performer) {
         Step::Idle => (LONG_INTERVAL, None),
         Step::Wait(obstacle @ Obstacle::Locked(_)) => (SHORT_INTERVAL, unable(&obstacle)),
         Step::Wait(obstacle) => (RETRY_INTERVAL, unable(&obstacle)),
-        Step::Release(lock) => (SHORT_INTERVAL, node.change(&lock, None).err().and_then(|cause| unable(&cause))),
-        Step::Restart { lock, attempt } => match node.restart(lock.as_ref(), attempt) {
+        Step::Release(lock) => match performer.set_holder(&lock, None) {
+            Ok(()) => (SHORT_INTERVAL, None),
+            Err(cause) => (SHORT_INTERVAL, unable(&cause)),
+        },
+        Step::Restart { lock, attempt } => match performer.restart(lock.as_ref(), attempt) {
             Ok(()) => {
                 let expiry = certificates.oldest(now).map(|leaf| leaf.expiry(now)).unwrap_or_default();
                 info!("restarting k3s to renew its certificates: {expiry}; pods keep running");
@@ -94,13 +97,13 @@ struct Performer<'a> {
 }
 
 impl Performer<'_> {
-    fn change(&self, lock: &Lock, holder: Option<&str>) -> base::Result<()> {
+    fn set_holder(&self, lock: &Lock, holder: Option<&str>) -> base::Result<()> {
         self.api.send(&lock.change(holder), deadline()).context("the servers' lock")
     }
 
     fn restart(&self, lock: Option<&Lock>, attempt: Attempt) -> base::Result<()> {
         if let Some(lock) = lock {
-            self.change(lock, Some(&self.api.node))?;
+            self.set_holder(lock, Some(&self.api.node))?;
         }
         let path = self.paths.k3s_renewal();
         K3S_RENEWAL.write(self.paths, &attempt).context(path.display())?;

@@ -67,6 +67,7 @@ impl Startup {
 /// The last error that k3s has logged since its start. Without one, its last line, since an agent logs the refusal of
 /// its token at the level `info`.
 fn last_error(log: &[String]) -> Option<&String> {
+    // The lines after the last one of node-agent, which has executed k3s.
     let of_k3s = log.rsplit(|line| line.starts_with("node-agent: ")).next()?;
     let is_error = |line: &&String| line.contains("level=error") || line.contains("level=fatal");
     of_k3s.iter().rfind(is_error).or(of_k3s.last())

@@ -91,7 +91,7 @@ fn run_round(paths: &Paths, config: &Config, steward: &mut Steward, now: Duratio
     {
         steward.record_withdrawal();
     }
-    let are_corrected = correct_nodes(paths, config).is_ok_and(|has_succeeded| has_succeeded);
+    let are_corrected = correct_nodes(paths, config).unwrap_or(false);
 
     if let Some(api) = api
         && let Some(Ok(objects)) = Reader::find(paths, config, REQUEST_TIMEOUT).map(|it| it.objects(true, false))
@@ -105,7 +105,8 @@ fn run_round(paths: &Paths, config: &Config, steward: &mut Steward, now: Duratio
     }
 }
 
-/// Corrects stale addresses, also while k3s starts: other nodes can join as soon as its API is up.
+/// Corrects stale addresses, also while k3s starts: other nodes can join as soon as its API is up. Returns whether
+/// all corrections have succeeded.
 fn correct_nodes(paths: &Paths, config: &Config) -> base::Result<bool> {
     let api = Api::of_admin(paths, config)?.ok_or("k3s has not started yet")?;
     let nodes = api.list(&requests::nodes(), deadline())?;

@@ -45,11 +45,11 @@ mod tests {
         assert_eq!(Expelled::default().digest(), None);
         assert_eq!(of(&[3, 4]).digest(), of(&[4, 3]).digest());
 
-        let mut asked = 0;
+        let mut fetched_pages = 0;
         // The two nodes take turns. Each fetches the other's list page by page, if its digest is the smaller one.
         for _ in 0..3 {
-            for turned in [false, true] {
-                let (asking, other) = if turned { (&mut many, &few) } else { (&mut few, &many) };
+            for is_turn_of_many in [false, true] {
+                let (asking, other) = if is_turn_of_many { (&mut many, &few) } else { (&mut few, &many) };
                 if !asking.should_fetch(&other.digest().expect("a mark")) {
                     continue;
                 }
@@ -61,7 +61,7 @@ mod tests {
                     assert_eq!(wrong, None);
                     let Some(end) = got.0.last() else { break };
                     last = end.node_id.to_string();
-                    asked += 1;
+                    fetched_pages += 1;
                     for one in got.0 {
                         asking.add(one);
                     }
@@ -70,7 +70,7 @@ mod tests {
         }
 
         assert_eq!(few.digest(), many.digest());
-        assert!(asked > 3, "{asked} pages");
+        assert!(fetched_pages > 3, "{fetched_pages} pages");
         for nonsense in ["", "x", "0010000000", "00100000g"] {
             assert!(!Expelled::default().should_fetch(nonsense), "{nonsense}");
         }

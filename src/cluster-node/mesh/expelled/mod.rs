@@ -92,8 +92,11 @@ impl Expelled {
         let mut seen = BTreeSet::new();
         all.retain(|one| seen.insert(one.node_id.clone()));
         let excess = all.len().saturating_sub(MAX_ENTRIES);
+        // `extract_if` removes only the entries that are taken from it.
         all.extract_if(.., |one| !is_needed(one)).take(excess).for_each(drop);
-        Expelled(all.split_off(all.len().saturating_sub(MAX_ENTRIES)))
+
+        let remaining_excess = all.len().saturating_sub(MAX_ENTRIES);
+        Expelled(all.split_off(remaining_excess))
     }
 
     /// The entry of the node with this id.
@@ -175,10 +178,11 @@ mod tests {
     }
 
     #[test]
-    fn there_is_an_end_to_them() {
+    fn the_list_is_limited_and_drops_unneeded_entries_first() {
         let mut all = Expelled::default();
         let other = one(0);
         for at in 0..MAX_ENTRIES {
+            // A distinct id for each entry: the two low bytes of `at`, repeated.
             let id = crate::NodeId::of(&std::array::from_fn(|byte| (at >> (8 * (byte % 2))) as u8));
             assert!(all.add(Expulsion { node_id: id, ..other.clone() }));
         }

@@ -65,6 +65,7 @@ pub fn chains(policy: &Policy, host: &Host) -> Vec<Chain> {
     // Every chain that has a hook first accepts the packets from inner interfaces.
     let hooked_chain = |name, rules| Chain { name, rules: [accept_from(&inner), rules].concat() };
     let prerouting = hooked_chain(ChainName::Prerouting, address_rules(host, &inner));
+
     let cluster_ports = [Ports::one(host.wireguard_port, Some(Protocol::Udp)), Ports::one(host.gossip_port, None)];
     let vxlan = rule([Match::Protocol(Protocol::Udp), Match::Port(VXLAN_PORT..=VXLAN_PORT)], Verdict::Drop);
     let mut input = [accept_ports(&cluster_ports, Match::Port), vec![vxlan]].concat();
@@ -75,12 +76,11 @@ pub fn chains(policy: &Policy, host: &Host) -> Vec<Chain> {
         vec![rule([Match::Established], Verdict::Accept), rule([Match::Dnat], Verdict::Goto(ChainName::Published))];
     let drop_all_ports = Protocol::ALL.map(|protocol| rule([Match::Protocol(protocol)], Verdict::Drop)).to_vec();
     let dhcp = DHCP_PORTS.map(|port| Ports::one(port, Some(Protocol::Udp)));
-    input.extend(
-        [&conntrack_rules, &accept_ports(&dhcp, Match::Port), &accept_ports(allow, Match::Port), &drop_all_ports]
-            .into_iter()
-            .flatten()
-            .cloned(),
-    );
+    input.extend_from_slice(&conntrack_rules);
+    input.extend(accept_ports(&dhcp, Match::Port));
+    input.extend(accept_ports(allow, Match::Port));
+    input.extend_from_slice(&drop_all_ports);
+
     let published = Chain {
         name: ChainName::Published,
         rules: [accept_ports(allow, Match::OriginalPort), drop_all_ports].concat(),
@@ -155,14 +155,20 @@ fn routed_lans(host: &Host, inner: &[Interface]) -> Vec<Network> {
 /// because the owner may reach the host by it.
 fn hidden_addresses(host: &Host) -> Vec<Ipv4Addr> {
     let is_pod_interface = |name: &str| POD_INTERFACES.iter().any(|pattern| Interface::pattern(pattern).matches(name));
-    let addresses = host.host_networks.iter().filter_map(|host_network| match host_network {
-        HostNetwork::Address(address, _, name) => Some((*address, is_pod_interface(name))),
-        HostNetwork::Route(..) => None,
-    });
-    // Each address, with whether its interface leads to pods.
-    let all: Vec<(Ipv4Addr, bool)> = addresses.collect();
-    let only_of_pods = all.iter().map(|(address, _)| *address).filter(|address| !all.contains(&(*address, false)));
-    [host.address].into_iter().chain(only_of_pods).collect()
+
+    let mut of_pods = Vec::new();
+    let mut of_others = Vec::new();
+    for host_network in &host.host_networks {
+        match host_network {
+            HostNetwork::Address(address, _, name) if is_pod_interface(name) => of_pods.push(*address),
+            HostNetwork::Address(address, ..) => of_others.push(*address),
+            HostNetwork::Route(..) => {}
+        }
+    }
+
+    let mut hidden = vec![host.address];
+    hidden.extend(of_pods.into_iter().filter(|address| !of_others.contains(address)));
+    hidden
 }
 
 fn inner_interfaces(policy: &Policy, host: &Host) -> Vec<Interface> {

@@ -46,12 +46,12 @@ fn accept_ranges(host: &Host, side: fn(Network) -> Match) -> Vec<Rule> {
 /// A NAT chain that maps each port of the cluster to itself, so that no later DNAT redirects it. The networks of pods
 /// and services are left out. `conditions` are added to the rule of each port.
 fn unredirected(host: &Host, name: ChainName, conditions: &[Match]) -> Chain {
-    let services = host.ranges.iter().map(|range| rule([Match::Destination((*range).into())], Verdict::Accept));
+    let accepted_ranges = accept_ranges(host, Match::Destination);
     let identity_dnats = cluster_ports(host).map(|(protocol, port)| Rule {
         matches: [&[Match::Protocol(protocol), Match::Port(port..=port)], conditions].concat(),
         verdict: Verdict::DnatToPort(port),
     });
-    Chain { name, rules: services.chain(identity_dnats).collect() }
+    Chain { name, rules: accepted_ranges.into_iter().chain(identity_dnats).collect() }
 }
 
 pub(super) fn cluster_ports(host: &Host) -> [(Protocol, u16); 3] {
