@@ -21,7 +21,8 @@ pub struct Socket {
 
 impl Socket {
     fn parse(line: &str) -> Option<Socket> {
-        let [_, local, remote, state, _, _, _, uid, _, inode, ..] = Vec::from_iter(line.split_whitespace())[..] else {
+        let columns: Vec<&str> = line.split_whitespace().collect();
+        let [_slot, local, remote, state, _queues, _timer, _retransmits, uid, _timeout, inode, ..] = columns[..] else {
             return None;
         };
         Some(Socket {

@@ -43,7 +43,8 @@ impl Step {
 
     /// The error of the last run, if that has failed.
     pub fn failure(self, paths: &Paths) -> Option<String> {
-        Some(files::read(&self.path(paths)).ok()??.to_string())
+        let text = files::read(&self.path(paths)).ok().flatten()?;
+        Some(text.to_string())
     }
 }
 

@@ -181,11 +181,12 @@ fn start(unit: &str) -> Result<(), Error> {
 pub fn run_job(name: &str, pause: Duration) -> Option<Result<(), Error>> {
     let job = status()?.units.into_iter().find(|unit| unit.name == name)?;
     let has_failed = job.last_exit.is_some_and(|exit| exit != ExitReason::Code(0));
-    let is_pausing = has_failed && Duration::from_millis(clock::clocks().unix().millis().abs_diff(job.since)) < pause;
+    let time_in_state = || Duration::from_millis(clock::clocks().unix().millis().abs_diff(job.since));
+    let has_failed_recently = has_failed && time_in_state() < pause;
 
     let is_disabled = job.schedule.is_none();
     let is_running = job.pid.is_some();
-    if is_disabled || is_running || is_pausing {
+    if is_disabled || is_running || has_failed_recently {
         return Some(Ok(()));
     }
     Some(start(name))
@@ -221,8 +222,11 @@ pub enum Request {
 
 /// Sends a request for `units`, if there is any. The messages of `initctl` go to our own output.
 pub fn request(request: Request, units: &[&str]) -> Result<(), Error> {
+    if units.is_empty() {
+        return Ok(());
+    }
+
     let arguments: &[&str] = match request {
-        _ if units.is_empty() => return Ok(()),
         Request::Start => &["start"],
         Request::Restart => &["restart"],
         Request::Stop => &["stop"],

@@ -38,8 +38,8 @@ pub fn own() -> Vec<IpAddr> {
 /// Never an address of the mesh.
 pub fn announced(targets: &[SocketAddr], interface: &str, subnet: Subnet) -> Option<IpAddr> {
     let addresses = addresses();
-    let any = named(&addresses, interface).filter(|address| !transient().contains(address));
-    choose(routes(targets).chain(unrouted(true)).chain(any), &addresses, interface, subnet)
+    let any = interface_addresses(&addresses, interface).filter(|address| !transient().contains(address));
+    choose(routes(targets).chain(unrouted(Lans::Included)).chain(any), &addresses, interface, subnet)
 }
 
 /// Like [`announced`], for a running host. It falls back to the source address of a route to one of `others`, and never
@@ -53,13 +53,14 @@ pub fn routed(
     interface: &str,
     subnet: Subnet,
 ) -> Option<IpAddr> {
-    let candidates = routes(targets).chain(others.filter_map(source)).chain(unrouted(searches));
+    let lans = if searches { Lans::Included } else { Lans::Excluded };
+    let candidates = routes(targets).chain(others.filter_map(source)).chain(unrouted(lans));
     choose(candidates, &addresses(), interface, subnet)
 }
 
 /// The source address of the route to the first join target, otherwise that of a default route.
 pub fn preferred(targets: &[SocketAddr], interface: &str, subnet: Subnet) -> Option<IpAddr> {
-    choose(routes(targets).chain(unrouted(false)), &addresses(), interface, subnet)
+    choose(routes(targets).chain(unrouted(Lans::Excluded)), &addresses(), interface, subnet)
 }
 
 /// The addresses on LANs that this host can announce.
@@ -97,12 +98,19 @@ fn routes(targets: &[SocketAddr]) -> impl Iterator<Item = IpAddr> {
     targets.iter().copied().chain([SocketAddr::new(DEFAULT_ROUTE_PROBE, 9)]).filter_map(source)
 }
 
+/// Whether the addresses on LANs are among the candidates.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Lans {
+    Included,
+    Excluded,
+}
+
 /// The candidates of a host for which [`routes`] finds nothing: IPv4 on a LAN, the default route of IPv6, then IPv6 on
-/// a LAN. The LANs are included only if `with_lans` is true. The lookups happen when the first item is asked for.
-fn unrouted(with_lans: bool) -> impl Iterator<Item = IpAddr> {
+/// a LAN. The lookups happen when the first item is asked for.
+fn unrouted(lans: Lans) -> impl Iterator<Item = IpAddr> {
     std::iter::once_with(move || {
-        let lans = if with_lans { stable_lan_addresses() } else { Vec::new() };
-        let (v4, v6): (Vec<_>, Vec<_>) = lans.into_iter().partition(IpAddr::is_ipv4);
+        let on_lans = if lans == Lans::Included { stable_lan_addresses() } else { Vec::new() };
+        let (v4, v6): (Vec<_>, Vec<_>) = on_lans.into_iter().partition(IpAddr::is_ipv4);
         v4.into_iter().chain(source(SocketAddr::new(DEFAULT_ROUTE_PROBE_V6, 9))).chain(v6)
     })
     .flatten()
@@ -127,9 +135,9 @@ fn lan_addresses() -> Vec<IpAddr> {
 }
 
 /// The addresses of all interfaces except `lo` and `interface`, IPv4 first.
-fn named(addresses: &[(String, IpAddr)], interface: &str) -> impl Iterator<Item = IpAddr> {
-    let named = addresses.iter().filter(|(name, _)| name != "lo" && name != interface).map(|(_, address)| *address);
-    let (v4, v6): (Vec<_>, Vec<_>) = named.partition(IpAddr::is_ipv4);
+fn interface_addresses(addresses: &[(String, IpAddr)], interface: &str) -> impl Iterator<Item = IpAddr> {
+    let all = addresses.iter().filter(|(name, _)| name != "lo" && name != interface).map(|(_, address)| *address);
+    let (v4, v6): (Vec<_>, Vec<_>) = all.partition(IpAddr::is_ipv4);
     v4.into_iter().chain(v6)
 }
 
@@ -147,7 +155,7 @@ fn choose(
 
 #[cfg(test)]
 mod tests {
-    use super::{choose, named};
+    use super::{choose, interface_addresses};
     use mesh::Subnet;
     use std::net::IpAddr;
 
@@ -155,7 +163,7 @@ mod tests {
         let addresses: Vec<(String, IpAddr)> =
             addresses.iter().map(|(name, address)| ((*name).to_owned(), address.parse().unwrap())).collect();
         let routes = routes.iter().map(|address| address.parse().unwrap());
-        let candidates = routes.chain(named(&addresses, "wg0"));
+        let candidates = routes.chain(interface_addresses(&addresses, "wg0"));
         choose(candidates, &addresses, "wg0", Subnet::DEFAULT).map(|address| address.to_string())
     }
 
@@ -167,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn the_mesh_never_carries_itself() {
+    fn mesh_loopback_and_link_local_addresses_are_never_announced() {
         let addresses = [("lo", "127.0.0.1"), ("cni0", "10.42.0.1"), ("wg0", "192.168.9.9"), ("eth0", "fe80::1")];
         assert_eq!(chosen(&["10.42.3.4", "192.168.9.9"], &addresses), None);
         let with_v6 = [("eth0", "2001:db8::5"), ("eth1", "10.0.0.5")];

@@ -61,6 +61,7 @@ impl Queries {
             }
             client.query(UPGRADE_QUERY, &request, node, QUERY_TIMEOUT).await
         });
-        serde_json::from_slice(&answer.ok()??).ok()
+        let Ok(Some(payload)) = answer else { return None };
+        serde_json::from_slice(&payload).ok()
     }
 }

@@ -107,10 +107,9 @@ impl Results {
         let counts = |error: &&Finding| error.peers.is_empty() && !matches!(error.kind, Kind::K3s | Kind::K3sBinary);
         for check in only {
             let Check::NoErrorBut(known) = check else { continue };
-            let findings = findings();
-            let new = findings.errors().filter(counts).filter(|error| !known.contains(&id(error)));
-            // Reports an error of the system first, so that one which [`Results::excuse_mistakes`] removes does not
-            // hide it.
+            let present = findings();
+            let new = present.errors().filter(counts).filter(|error| !known.contains(&id(error)));
+            // An error of the system goes first. Otherwise an error that `excuse_mistakes` later removes could hide it.
             let first = new.min_by_key(|error| Origin::of(error));
             self.0.insert(check.clone(), first.cloned().map_or(Ok(()), Err));
         }
@@ -133,7 +132,10 @@ impl Results {
 
     /// The checks that have passed `before`, and fail now.
     pub fn regressions<'a>(&'a self, before: &'a BTreeSet<Check>) -> impl Iterator<Item = (&'a Check, &'a Finding)> {
-        before.iter().filter_map(|check| Some((check, self.0.get(check)?.as_ref().err()?)))
+        before.iter().filter_map(|check| match self.0.get(check) {
+            Some(Err(finding)) => Some((check, finding)),
+            Some(Ok(())) | None => None,
+        })
     }
 }
 

@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_copy_is_outdated_after_a_boot_without_its_entry() {
+    fn a_boot_with_another_disk_forgets_a_copied_stage_but_not_an_established_one() {
         for (stage, label, after) in [
             (Stage::Copied, "a", Stage::Copied),
             (Stage::Copied, "b", Stage::Unknown),

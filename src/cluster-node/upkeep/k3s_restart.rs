@@ -82,6 +82,8 @@ mod tests {
         let ready = |pid| Up { pid, is_ready: true };
         let unready = |pid| Up { pid, is_ready: false };
 
+        // The state before the restart, the observations with their seconds, and whether the trial has then failed.
+        // `None` means that no trial is left.
         for (before, looks, has_failed) in [
             (ready(1), vec![(5, ready(1)), (65, ready(1))], Some(false)),
             (ready(1), vec![(5, ready(2)), (65, ready(3))], Some(false)),

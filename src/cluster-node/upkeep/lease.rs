@@ -61,7 +61,8 @@ impl Reason {
     /// together with the binary or the address.
     fn goes_with(self, other: Reason) -> bool {
         let is_edit = |reason| matches!(reason, Reason::K3sBinary | Reason::K3sSettings | Reason::Settings);
-        let is_move = [Reason::K3sSettings, Reason::Address].iter().all(|it| [self, other].contains(it));
+        let is_move =
+            matches!((self, other), (Reason::K3sSettings, Reason::Address) | (Reason::Address, Reason::K3sSettings));
         self == other || is_move || (is_edit(self) && is_edit(other))
     }
 }
@@ -244,8 +245,8 @@ impl Display for Obstacle {
 pub fn take(members: &mut impl Members, reason: Reason, urgency: Urgency) -> Result<Grant, Obstacle> {
     let claim = Holder { node: members.own(), reason };
     members.with_register(|register, now| {
-        if let Some(reason) = register.reasons(now).find(|other| !other.goes_with(reason)) {
-            return Err(Obstacle::Held(Holder { reason, ..claim.clone() }));
+        if let Some(conflicting) = register.reasons(now).find(|other| !other.goes_with(reason)) {
+            return Err(Obstacle::Held(Holder { reason: conflicting, ..claim.clone() }));
         }
         register.wanted.insert(reason, now + reason.timeout());
         Ok(())
@@ -302,7 +303,7 @@ fn claim_at(members: &mut impl Members, member: &str, claim: &Holder) -> Option<
     let answer = ask(members, member, &request)?;
     let Some(rival) = answer.holder.as_ref().filter(|holder| holder.node != claim.node) else { return Some(answer) };
     let rival_keeps_lease = !members.is_removed(&rival.node)
-        && ask(members, &rival.node, &Request::Show).is_none_or(|rival| rival.is_wanted);
+        && ask(members, &rival.node, &Request::Show).is_none_or(|shown| shown.is_wanted);
     if rival_keeps_lease {
         return Some(answer);
     }
@@ -358,7 +359,7 @@ mod tests {
         removed: Option<&'static str>,
         now: Time,
         quorum: Quorum,
-        /// A node that asks for the lease after this many requests, and whether it has got it.
+        /// A node that asks for the lease after this many requests.
         rival: Option<(&'static str, usize)>,
         has_rival_won: bool,
         failed: Option<Reason>,
@@ -443,7 +444,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_restart_stops_only_its_own_kind_and_nothing_overdue() {
+    fn a_failed_restart_blocks_only_the_same_reason_unless_it_is_overdue() {
         let failed = || Cluster { own: "b", failed: Some(Reason::Certificates), ..Cluster::default() };
         assert_eq!(failed().take("b", Reason::Certificates), Err(Obstacle::Failed("a".to_owned())));
         assert!(failed().take("b", Reason::K3sSettings).is_ok());

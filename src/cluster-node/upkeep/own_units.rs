@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn only_other_keys_are_an_edit() {
+    fn changed_or_new_keys_are_an_edit_and_reformatting_is_not() {
         let before = OwnUnits::parse(["unit.web.exec = ['web']\nunit.db.exec = ['db']\nunit.old.exec = ['old']"]);
         let after =
             OwnUnits::parse(["# moved\n[unit.web]\nexec = [\"web\"]", "unit.db.exec = ['bd']\nunit.new.nice = 1"]);

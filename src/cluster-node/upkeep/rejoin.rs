@@ -12,10 +12,9 @@ pub fn rejoining(current: &[u8], invitation: &[u8]) -> base::Result<String> {
     let invited = NodeYaml::parse(invitation).config;
     let key = invited.cluster.auth_key.as_ref().ok_or("the invitation has no key")?;
 
-    let mut targets = own.discovery.bootstrap_peers.clone();
-    targets.extend(
-        invited.discovery.bootstrap_peers.into_iter().filter(|new| !own.discovery.bootstrap_peers.contains(new)),
-    );
+    let own_targets = &own.discovery.bootstrap_peers;
+    let mut targets = own_targets.clone();
+    targets.extend(invited.discovery.bootstrap_peers.into_iter().filter(|new| !own_targets.contains(new)));
 
     let changed = tree::edit(current, |file| {
         set(file, "cluster", "auth_key", json!(key.text().as_str()));

@@ -171,8 +171,8 @@ pub fn keys(body: &[u8]) -> Result<KeyAnswer, Malformed> {
             "NumResp" => answer.answered = reader.get()?,
             "NumErr" => answer.failed = reader.get()?,
             "Messages" => {
-                let text: BTreeMap<String, String> = reader.get()?;
-                answer.messages = text.iter().map(|(node, text)| (printable(node), printable(text))).collect();
+                let messages: BTreeMap<String, String> = reader.get()?;
+                answer.messages = messages.iter().map(|(node, text)| (printable(node), printable(text))).collect();
             }
             _ => {
                 for _ in 0..reader.map()? {
@@ -200,6 +200,7 @@ mod tests {
     use gossip::wire::msgpack::{Flavour, Pack, Writer, read};
     use mesh::record::Tags;
 
+    /// The objects that one `side` has sent: `C>` is the client, and `S<` the server.
     fn transcript(text: &str, side: &str) -> Vec<Vec<u8>> {
         let hex =
             |line: &str| (0..line.len()).step_by(2).map(|i| u8::from_str_radix(&line[i..i + 2], 16).unwrap()).collect();
@@ -298,8 +299,8 @@ mod tests {
     }
 
     #[test]
-    fn nil_and_nonsense_are_survived() {
-        let listed = |member: &dyn Pack| {
+    fn invalid_members_are_skipped_and_malformed_objects_are_errors() {
+        let decode_list_of = |member: &dyn Pack| {
             let mut out = Writer::new(Flavour::Rpc);
             out.map(1);
             out.text(b"Members");
@@ -307,21 +308,22 @@ mod tests {
             member.pack(&mut out);
             members(&out.into_bytes())
         };
-        let member = |name: &[u8], addr: Vec<u8>| {
+        let encode_member = |name: &[u8], addr: Vec<u8>| {
             let mut out = Writer::new(Flavour::Rpc);
             out.fields(&mut [("Addr", &Addr(addr)), ("Name", &Payload(name)), ("Port", &1_u64)]);
             out.into_bytes()
         };
 
-        assert_eq!((listed(&None::<u64>), listed(&7_u64)), (Ok(vec![]), Ok(vec![])));
+        assert_eq!(decode_list_of(&None::<u64>), Ok(vec![]));
+        assert_eq!(decode_list_of(&7_u64), Ok(vec![]));
         assert_eq!(members(b"\x81\xa7Members\xc0"), Ok(vec![]));
         assert!(members(b"\x07").is_err());
         assert!(read::<Header>(b"\x07").is_err());
 
-        let read = |bytes: Vec<u8>| members(&[b"\x81\xa7Members\x91", &bytes[..]].concat()).unwrap().remove(0);
-        let bare = read(member(b"n\xff", vec![10, 0, 0, 1]));
+        let decode_member = |bytes: Vec<u8>| members(&[b"\x81\xa7Members\x91", &bytes[..]].concat()).unwrap().remove(0);
+        let bare = decode_member(encode_member(b"n\xff", vec![10, 0, 0, 1]));
         assert_eq!((bare.name.as_str(), bare.status, bare.tags.len()), ("n\u{fffd}", Status::Unknown, 0));
-        assert_eq!(read(member(b"a\nb\x1bc", vec![0; 16])).name, "a?b?c");
+        assert_eq!(decode_member(encode_member(b"a\nb\x1bc", vec![0; 16])).name, "a?b?c");
 
         assert!(end(&[0xc1]).is_err());
         // An object with a length above the limit is refused before its content arrives.

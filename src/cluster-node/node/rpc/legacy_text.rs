@@ -23,8 +23,10 @@ fn problem(line: &str) -> Option<Problem> {
     } else if let Some(start) = line.strip_suffix(" answers over TCP, but not over UDP") {
         Some(Problem::NoUdp(start.rsplit(' ').next()?.into()))
     } else {
-        let (member, rest) = line.split_once("Push/Pull with ")?.1.split_once(" failed: dial tcp ")?;
-        Some(Problem::NoTcp(member.into(), rest.split_once(": ")?.0.parse().ok()?))
+        let (_, failure) = line.split_once("Push/Pull with ")?;
+        let (member, dial_error) = failure.split_once(" failed: dial tcp ")?;
+        let (address, _) = dial_error.split_once(": ")?;
+        Some(Problem::NoTcp(member.into(), address.parse().ok()?))
     }
 }
 
@@ -41,10 +43,16 @@ pub(super) fn join_failures(errors: &str) -> Vec<JoinFailure> {
 }
 
 fn join_failure(error: &str) -> Option<JoinFailure> {
-    let (target, cause) = error.strip_prefix("join ").or(error.strip_prefix("resolve "))?.trim().split_once(": ")?;
-    let connected = error.starts_with("join ") && !cause.starts_with("dial ");
-    let cause = cause.strip_prefix("dial tcp ").and_then(|rest| rest.split_once(": ")).map_or(cause, |(_, rest)| rest);
-    let cause = Cause::from(cause.strip_prefix("connect: ").unwrap_or(cause));
+    let rest = error.strip_prefix("join ").or(error.strip_prefix("resolve "))?;
+    let (target, message) = rest.trim().split_once(": ")?;
+    let connected = error.starts_with("join ") && !message.starts_with("dial ");
+
+    // Reduces `dial tcp ADDRESS: connect: REASON` to its reason.
+    let reason = match message.strip_prefix("dial tcp ").and_then(|rest| rest.split_once(": ")) {
+        Some((_address, reason)) => reason,
+        None => message,
+    };
+    let cause = Cause::from(reason.strip_prefix("connect: ").unwrap_or(reason));
     Some(JoinFailure { target: target.to_owned(), connected, cause })
 }
 

@@ -239,7 +239,7 @@ impl Client {
             if let Some(event) = self.events.as_mut().and_then(VecDeque::pop_front) {
                 return Ok(read(&event)?);
             }
-            if self.take(true)?.is_none() {
+            if self.parse_next(true)?.is_none() {
                 self.fill().await?;
             }
         }
@@ -317,7 +317,7 @@ impl Client {
             }
             None => self.exchange("list-keys", &mut [], true, KEY_TIMEOUT).await?,
         };
-        // Without a body the error is the cause. With a body the error only repeats its counts.
+        // If no node was asked, the error is the cause. Otherwise it only repeats the counts of the answer.
         match codec::keys(&body)? {
             KeyAnswer { nodes: 0, .. } => Err(Error::Rejected(error)),
             answer => Ok(answer),
@@ -326,7 +326,7 @@ impl Client {
 
     /// Makes gossip leave the cluster and exit. Waits until the other nodes are informed, at most for `limit`.
     pub async fn leave(&mut self, limit: Duration) -> Result<(), Error> {
-        done(self.exchange("leave", &mut [], false, limit).await?).map(drop)
+        into_body(self.exchange("leave", &mut [], false, limit).await?).map(drop)
     }
 
     /// Waits for the next event. If the future is dropped, no event is lost.
@@ -335,7 +335,7 @@ impl Client {
             if std::mem::take(&mut self.has_event) {
                 return Ok(());
             }
-            match self.take(true)? {
+            match self.parse_next(true)? {
                 // A late answer to a request that has timed out.
                 Some(_) => {}
                 None => self.fill().await?,
@@ -345,7 +345,7 @@ impl Client {
 
     /// Sends a request and waits for an answer without a body.
     async fn ask(&mut self, command: &str, fields: &mut [(&str, &dyn Pack)]) -> Result<(), Error> {
-        done(self.exchange(command, fields, false, REQUEST_TIMEOUT).await?).map(drop)
+        into_body(self.exchange(command, fields, false, REQUEST_TIMEOUT).await?).map(drop)
     }
 
     /// Sends a request and waits for the body of its answer.
@@ -355,7 +355,7 @@ impl Client {
         fields: &mut [(&str, &dyn Pack)],
         limit: Duration,
     ) -> Result<Zeroizing<Vec<u8>>, Error> {
-        done(self.exchange(command, fields, true, limit).await?)
+        into_body(self.exchange(command, fields, true, limit).await?)
     }
 
     /// Sends a request and waits for its answer. `has_body`: the answer has a body.
@@ -372,7 +372,7 @@ impl Client {
         timeout(limit, async {
             self.stream.write_all(&request).await?;
             loop {
-                match self.take(has_body)? {
+                match self.parse_next(has_body)? {
                     Some(answer) if answer.0.seq == self.seq => return Ok(answer),
                     Some(_) => {}
                     None => self.fill().await?,
@@ -385,8 +385,8 @@ impl Client {
 
     /// Parses one complete answer or event from the received bytes; `None` if more bytes are needed. Stores events.
     /// `has_body`: the answer to the last request has a body.
-    fn take(&mut self, has_body: bool) -> Result<Option<Answer>, Error> {
-        let Some(size) = codec::end(&self.unread)? else { return Ok(None) };
+    fn parse_next(&mut self, has_body: bool) -> Result<Option<Answer>, Error> {
+        let Some(header_size) = codec::end(&self.unread)? else { return Ok(None) };
         let header: Header = read(&self.unread)?;
         if header.seq == 0 {
             return Err(Error::Malformed);
@@ -395,16 +395,16 @@ impl Client {
         // The first answer to a subscription has no body. All later ones are events with a body.
         let is_event = self.subscription == Subscription::Open(header.seq);
         let is_awaited_body = has_body && header.seq == self.seq && !has_no_body(&header.error);
-        let (body, size) = if is_event || is_awaited_body {
-            let rest = self.unread.get(size..).unwrap_or_default();
-            let Some(length) = codec::end(rest)? else { return Ok(None) };
-            (rest.get(..length).unwrap_or_default(), size + length)
+        let (body, total_size) = if is_event || is_awaited_body {
+            let rest = self.unread.get(header_size..).unwrap_or_default();
+            let Some(body_size) = codec::end(rest)? else { return Ok(None) };
+            (rest.get(..body_size).unwrap_or_default(), header_size + body_size)
         } else {
-            (codec::NIL, size)
+            (codec::NIL, header_size)
         };
 
         let body = Zeroizing::new(body.to_vec());
-        self.unread.drain(..size);
+        self.unread.drain(..total_size);
         self.has_event |= is_event;
         if is_event && let Some(events) = &mut self.events {
             events.push_back(body);
@@ -462,7 +462,7 @@ impl Problems {
 }
 
 /// The body of an answer; fails if the answer has an error.
-fn done((Header { error, .. }, body): Answer) -> Result<Zeroizing<Vec<u8>>, Error> {
+fn into_body((Header { error, .. }, body): Answer) -> Result<Zeroizing<Vec<u8>>, Error> {
     if error.is_empty() { Ok(body) } else { Err(Error::Rejected(error)) }
 }
 

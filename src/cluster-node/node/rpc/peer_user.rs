@@ -17,10 +17,9 @@ pub fn foreign_user(ours: SocketAddr, theirs: SocketAddr) -> io::Result<Option<u
         return Ok(None);
     }
 
-    let owner =
-        owner(&all, theirs, ours).ok_or_else(|| io::Error::other("the kernel does not report the peer's uid"))?;
-    let is_trusted = owner == 0 || owner == geteuid().as_raw();
-    Ok(if is_trusted { None } else { Some(owner) })
+    let uid = owner(&all, theirs, ours).ok_or_else(|| io::Error::other("the kernel does not report the peer's uid"))?;
+    let is_trusted = uid == 0 || uid == geteuid().as_raw();
+    Ok(if is_trusted { None } else { Some(uid) })
 }
 
 /// The user of the socket with the addresses `local` and `remote`.
@@ -40,7 +39,7 @@ mod tests {
     use super::{Protocol, foreign_user, owner, sockets};
 
     #[test]
-    fn the_kernel_tells_whose_a_socket_is() {
+    fn the_uid_of_the_peer_is_found_for_ipv4_and_ipv6_listeners() {
         // A socket that listens on IPv6 also accepts IPv4, and is in the other table.
         for listens in ["127.0.0.1:0", "[::]:0"] {
             let listener = TcpListener::bind(listens).unwrap();

@@ -146,7 +146,11 @@ fn look_up(name: &str, known: Option<IpAddr>, subnet: Subnet) -> Lookup {
 /// prefers the `known` address, since a name server may rotate its answers.
 fn choose(found: &[IpAddr], known: Option<IpAddr>, has_ipv4: bool, subnet: Subnet) -> Lookup {
     let usable = found.iter().copied().filter(|address| underlay::reachable(address) && !subnet.contains(*address));
-    let best = usable.min_by_key(|address| (address.is_ipv4() != has_ipv4, Some(*address) != known, *address));
+    let best = usable.min_by_key(|address| {
+        let is_other_family = address.is_ipv4() != has_ipv4;
+        let is_new = Some(*address) != known;
+        (is_other_family, is_new, *address)
+    });
     best.ok_or_else(|| match found.first() {
         Some(address) => format!("other nodes cannot reach its address {address}").into(),
         None => "it has no address".into(),

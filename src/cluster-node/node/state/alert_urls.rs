@@ -20,7 +20,10 @@ pub(super) const FILE: JsonFile<UrlOwners> =
 /// The stored membership. `None` if no alert URL is set. Also `None` if the file is unreadable or damaged, so that no
 /// URL is withheld.
 fn membership(paths: &Paths, alerts: &Alerts) -> Option<Stored> {
-    alerts.urls().next()?;
+    let has_url = alerts.urls().next().is_some();
+    if !has_url {
+        return None;
+    }
     membership_file::read(&paths.membership()).ok()?.filter(|stored| !stored.damaged)
 }
 
@@ -46,16 +49,16 @@ fn of_this_cluster(paths: &Paths, mut alerts: Alerts) -> (Alerts, Option<Finding
     let Some(present) = membership(paths, &alerts).as_ref().map(owner) else { return (alerts, None) };
     let owners = FILE.intact(paths).unwrap_or_default();
 
-    // The owner has signed cluster.yaml for one cluster, and its URLs belong to that cluster.
+    // The URLs of cluster.yaml belong to the cluster for which that file was signed.
     let history = shared_config::history(paths);
-    let shared = history.layer().map(|layer| NodeYaml::parse(layer.file.as_bytes()).config.alerts());
+    let shared_alerts = history.layer().map(|layer| NodeYaml::parse(layer.file.as_bytes()).config.alerts());
     let has_moved = history.layer_version().is_some_and(|link| !present.keys.contains(&link.statement.cluster));
 
-    let mut keys = Vec::new();
+    let mut withheld_settings = Vec::new();
     let mut remedy = None;
-    for (key, url) in [("alerts.url", &mut alerts.url), ("alerts.heartbeat", &mut alerts.heartbeat)] {
+    for (setting, url) in [("alerts.url", &mut alerts.url), ("alerts.heartbeat", &mut alerts.heartbeat)] {
         let Some(found) = url.as_ref() else { continue };
-        let is_shared = shared.iter().flat_map(Alerts::urls).any(|shared| shared == found);
+        let is_shared = shared_alerts.iter().flat_map(Alerts::urls).any(|shared_url| shared_url == found);
         if is_shared && has_moved {
             remedy = Some("set this cluster's URLs with 'node-agent config edit --all'".to_owned());
         } else if !is_shared && owners.is_foreign(found, &present) {
@@ -65,11 +68,11 @@ fn of_this_cluster(paths: &Paths, mut alerts: Alerts) -> (Alerts, Option<Finding
             continue;
         }
 
-        keys.push(key);
+        withheld_settings.push(setting);
         *url = None;
     }
 
-    let text = format!("this node sends nothing to {} of its former cluster", keys.join(" and "));
+    let text = format!("this node sends nothing to {} of its former cluster", withheld_settings.join(" and "));
     (alerts, remedy.map(|remedy| Finding::warning(Kind::Alerts, "former-cluster", text, remedy)))
 }
 

@@ -93,9 +93,9 @@ impl Settings {
 /// must not send the new owner's files to the former owner's repository.
 fn is_of_former_cluster(paths: &Paths, backup: &Backup) -> bool {
     let history = shared_config::history(paths);
-    let shared = history.layer().and_then(|layer| NodeYaml::parse(layer.file.as_bytes()).config.backup().ok()?);
-    shared.is_some_and(|shared| shared.to == backup.to)
-        && shared_config::cluster(paths).is_ok_and(|cluster| history.has_moved(&cluster))
+    let Some(layer) = history.layer() else { return false };
+    let Ok(Some(shared)) = NodeYaml::parse(layer.file.as_bytes()).config.backup() else { return false };
+    shared.to == backup.to && shared_config::cluster(paths).is_ok_and(|cluster| history.has_moved(&cluster))
 }
 
 fn is_expelled(paths: &Paths, config: &Config) -> bool {
@@ -168,7 +168,7 @@ pub fn findings(paths: &Paths, config: Option<&Config>) -> Vec<Finding> {
 
     match Settings::for_writing(paths, config) {
         Ok(Some(settings)) => {
-            // A run may begin or end between the two tests of its lock.
+            // The lock is tested before and after the state is read, since a run may begin or end meanwhile.
             let was_running = is_running(paths);
             let mut state = settings.state(paths);
             state.omissions.downloads.retain(|stage| paths.resolve(Path::new(stage)).exists());

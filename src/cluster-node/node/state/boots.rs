@@ -26,14 +26,15 @@ pub const FILE: JsonFile<Boots> = JsonFile::new(|paths| paths.state("boots.json"
 pub fn present_boot() -> Option<Boot> {
     let kernel = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
     let stat = fs::read_to_string("/proc/1/stat").ok()?;
-    let ticks: u64 = stat.rsplit(')').next()?.split_whitespace().nth(START_TIME_FIELD)?.parse().ok()?;
+    let after_name = stat.rsplit(')').next()?;
+    let ticks: u64 = after_name.split_whitespace().nth(START_TIME_FIELD)?.parse().ok()?;
 
     let age = clock::uptime().since(Time::from_secs(ticks / TICKS_PER_SEC));
     Some(Boot { id: format!("{}-{ticks}", kernel.trim()), age })
 }
 
 /// Adds this boot to `boots`. If the previous boot has crashed, passes on the kernel's log of the crash.
-fn enter(paths: &Paths, boots: &mut Boots, boot: &Boot) {
+fn record_boot(paths: &Paths, boots: &mut Boots, boot: &Boot) {
     let log = if boots.has_crashed_before(boot) {
         let marked_at = FILE.path(paths).metadata().and_then(|file| file.modified()).ok();
         pstore::kernel_log(paths, marked_at)
@@ -46,7 +47,7 @@ fn enter(paths: &Paths, boots: &mut Boots, boot: &Boot) {
 /// Marks this boot, and records a crash before it.
 pub fn start(paths: &Paths) {
     let Some(boot) = present_boot() else { return };
-    if let Err(error) = FILE.update(paths, |boots| enter(paths, boots, &boot)) {
+    if let Err(error) = FILE.update(paths, |boots| record_boot(paths, boots, &boot)) {
         warn!("unable to write {}: {}; a crash may go unreported", FILE.path(paths).display(), reason(&error));
     }
 }
@@ -55,7 +56,7 @@ pub fn start(paths: &Paths) {
 pub fn stop(paths: &Paths) {
     let Some(boot) = present_boot() else { return };
     let stored = FILE.update(paths, |boots| {
-        enter(paths, boots, &boot);
+        record_boot(paths, boots, &boot);
         boots.stop(&boot);
     });
 
@@ -69,6 +70,6 @@ pub fn stop(paths: &Paths) {
 /// The findings about recent crashes, including a crash that the agent has been unable to store.
 pub fn findings(paths: &Paths) -> Vec<Finding> {
     let Some((mut boots, boot)) = FILE.intact(paths).zip(present_boot()) else { return Vec::new() };
-    enter(paths, &mut boots, &boot);
+    record_boot(paths, &mut boots, &boot);
     boots.findings(&boot, clock::unix_time(), clock::date)
 }

@@ -48,7 +48,8 @@ struct RewordedLog(fn(&str) -> String);
 
 impl Write for RewordedLog {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        let reworded = self.0(&String::from_utf8_lossy(line));
+        let RewordedLog(reword) = *self;
+        let reworded = reword(&String::from_utf8_lossy(line));
         io::stderr().write_all(reworded.as_bytes())?;
         Ok(line.len())
     }

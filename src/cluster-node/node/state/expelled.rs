@@ -24,7 +24,7 @@ impl Reader {
     /// The identities in the file. `None` if it cannot be read: the caller then keeps the previous ones. Logs a new
     /// problem once.
     pub fn read(&mut self) -> Option<Expelled> {
-        let (found, last_error) = match files::read(&self.path) {
+        let (found, problem) = match files::read(&self.path) {
             Ok(text) => {
                 let (all, wrong) = Expelled::parse(text.as_deref().map_or("", String::as_str));
                 (Some(all), wrong.map(|cause| format!("{cause}; the other lines count; correct it")))
@@ -32,12 +32,12 @@ impl Reader {
             Err(error) => (None, Some(format!("{error}; the identities that were refused before still are"))),
         };
 
-        if let Some(cause) = &last_error
-            && last_error != self.last_error
+        if let Some(cause) = &problem
+            && problem != self.last_error
         {
             warn!("unable to read {}: {cause}", self.path.display());
         }
-        self.last_error = last_error;
+        self.last_error = problem;
         found
     }
 }
@@ -49,11 +49,14 @@ pub fn write(paths: &Paths, all: &Expelled) -> io::Result<()> {
     let old = files::read(&path)?.unwrap_or_default();
     let (listed, _) = Expelled::parse(&old);
 
-    // Keeps the old lines that are still wanted or cannot be parsed, then adds a line for each identity that is
-    // missing.
-    let stays = |line: &&str| line.parse().ok().is_none_or(|one: Expulsion| all.of(&one.node_id).is_some());
-    let new = all.iter().filter(|one| listed.of(&one.node_id).is_none()).map(ToString::to_string);
-    let text: String = old.lines().filter(stays).map(str::to_owned).chain(new).map(|line| line + "\n").collect();
+    let stays = |line: &&str| match line.parse::<Expulsion>() {
+        Ok(expulsion) => all.of(&expulsion.node_id).is_some(),
+        Err(_) => true,
+    };
+    let kept = old.lines().filter(stays).map(str::to_owned);
+    let added = all.iter().filter(|one| listed.of(&one.node_id).is_none()).map(ToString::to_string);
+
+    let text: String = kept.chain(added).map(|line| line + "\n").collect();
     files::replace(&path, &text, false, Location::State)
 }
 

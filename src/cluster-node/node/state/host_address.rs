@@ -32,14 +32,16 @@ pub fn routed(config: &Config, subnet: Subnet, members: &[Member]) -> Option<IpA
     underlay::routed(&peers(config), others, searches, &config.networking.interface, subnet)
 }
 
-/// An address that suits the `members` better than the one that gossip shows for this node, whose name is `own`. A node
-/// may have announced a worse one because a static address on a second interface often exists before the DHCP lease on
-/// the first. `lans` are the host's addresses on LANs.
+/// An address that suits the `members` better than the one that gossip shows for this node. `own` is this node's name,
+/// and `lans` are the host's addresses on LANs.
+///
+/// The shown address may be worse because a static address on a second interface often exists before the DHCP lease on
+/// the first.
 pub fn better(config: &Config, subnet: Subnet, own: &str, members: &[Member], lans: &[IpAddr]) -> Option<IpAddr> {
     let shown = members.iter().find(|member| member.name == own)?.addr.to_canonical();
     let others = members.iter().filter(|member| member.name != own).take(MAX_COMPARED_ROUTES);
-    let source = |host: IpAddr| underlay::source((host.to_canonical(), config.discovery.bind_port).into());
-    let sources = others.clone().filter_map(|member| source(member.addr));
+    let source_towards = |host: IpAddr| underlay::source((host.to_canonical(), config.discovery.bind_port).into());
+    let sources = others.clone().filter_map(|member| source_towards(member.addr));
 
     // A node that starts before its uplink is up announces the address of its container bridge. Replaces that address,
     // unless a route to a member uses it.
@@ -57,7 +59,7 @@ pub fn better(config: &Config, subnet: Subnet, own: &str, members: &[Member], la
             // for ever.
             let mut hosts =
                 others.flat_map(|member| [member.addr].into_iter().chain(other_addresses::read(&member.tags, subnet)));
-            if hosts.any(|host| source(host) == Some(shown)) {
+            if hosts.any(|host| source_towards(host) == Some(shown)) {
                 return None;
             }
             candidate

@@ -22,15 +22,15 @@ impl HostsFile {
     /// member, the existing names stay, because gossip may have only just started. If this node leaves, removes all
     /// names.
     pub fn update(&mut self, paths: &Paths, local: &LocalNode, roster: &Roster, members: &[Member]) {
-        let own = members.iter().find(|member| member.name == local.record.name);
-        if own.is_some_and(|own| matches!(own.status, Status::Leaving | Status::Left)) {
+        let own_member = members.iter().find(|member| member.name == local.record.name);
+        if own_member.is_some_and(|own| matches!(own.status, Status::Leaving | Status::Left)) {
             return self.log_error(clear(paths));
         }
 
-        let own = hosts::lines([(local.record.name.as_str(), local.record.address)]);
+        let own_line = hosts::lines([(local.record.name.as_str(), local.record.address)]);
         let alone = members.len() < 2;
         let lines = hosts::lines(claims(local, roster));
-        let keeps_names = |file: &[u8]| alone && !own.is_empty() && hosts::block_contains(file, &own);
+        let keeps_names = |file: &[u8]| alone && !own_line.is_empty() && hosts::block_contains(file, &own_line);
         self.log_error(change(paths, &lines, keeps_names));
     }
 
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn this_node_has_its_name_before_all_others_and_small_letters_before_large_ones() {
+    fn a_name_conflict_prefers_this_node_and_then_a_lower_case_name() {
         let mut roster = Roster::new(local());
         let members = [member(2, "NODE1"), member(3, "NODE4"), member(4, "node4"), member(5, "Node4")];
         roster.update(&members, base::Time::ZERO);
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn a_link_is_not_followed_and_that_is_no_failure() {
+    fn a_symlink_is_not_followed_and_the_error_is_only_logged() {
         let root = Root::new(b"");
         let path = root.0.path().join("etc/hosts");
         fs::write(root.0.path().join("etc/others"), "10.0.0.1 others\n").unwrap();
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn no_file_is_made_anew_and_none_is_made_to_take_names_away() {
+    fn a_missing_hosts_file_is_created_by_an_update_but_not_by_clear() {
         let root = Root::new(b"");
         fs::remove_dir_all(root.0.path().join("etc")).unwrap();
         clear(&root.paths()).unwrap();

@@ -89,25 +89,26 @@ pub fn ensure(paths: &Paths, config: &Config, made_of: Option<String>) -> Result
     let key = serf_config::gossip_key(config)
         .map_err(|cause| Failure::configuration(format!("unable to make the configuration of gossip: {cause}")))?;
     let configured = serf_config::configured(config);
-    let held = keys(&path)?;
-    if held.is_some() {
+    let held_keys = keys(&path)?;
+    if held_keys.is_some() {
         files::restrict_secret_file(&path, "the cluster's key");
     }
 
     // A node may be configured with the new key during or after a rotation. That must not undo the rotation.
-    if held.as_ref().is_some_and(|held| held.contains(&key)) {
+    if held_keys.as_ref().is_some_and(|held| held.contains(&key)) {
         return Ok(None);
     }
 
-    let primary = held.iter().flatten().chain([&key]).find_map(|key| Secret::new(key));
+    // The first valid key of the keyring, or else the configured key.
+    let primary = held_keys.iter().flatten().chain([&key]).find_map(|key| Secret::new(key));
     let mut stored = match primary {
         Some(primary) => membership_file::load(&paths.membership(), &primary)?,
         None => None,
     };
 
     let shown = path.display();
-    // From here on, `made_of` is set only if the configured key has changed.
-    let mut made_of = made_of.filter(|made_of| *made_of != configured);
+    // The fingerprint of the previous configured key; `None` unless the configured key has changed.
+    let mut changed_from = made_of.filter(|made_of| *made_of != configured);
     // An older agent may have recorded the configured key in the membership before `init` applied the key. That entry
     // is removed, so that the key counts as changed. The entry stays on a first node, which waits for no invitation,
     // and on a node whose seeds show that it has met other nodes.
@@ -116,20 +117,20 @@ pub fn ensure(paths: &Paths, config: &Config, made_of: Option<String>) -> Result
         && seeds::read(paths).is_empty()
         && stored.forget_unused(&key)
     {
-        made_of = Some(stored.key.fingerprint().to_string());
+        changed_from = Some(stored.key.fingerprint().to_string());
     }
 
-    let verdict = match (&made_of, Secret::new(&key)) {
-        (Some(_), Some(key)) => Some(classify_configured_key(paths, stored.as_ref(), &key, held.is_some())?),
+    let verdict = match (&changed_from, Secret::new(&key)) {
+        (Some(_), Some(key)) => Some(classify_configured_key(paths, stored.as_ref(), &key, held_keys.is_some())?),
         // The operator has removed both files to return to the previous cluster.
-        (None, Some(key)) if held.is_none() && stored.is_none() => {
+        (None, Some(key)) if held_keys.is_none() && stored.is_none() => {
             let verdict = classify_configured_key(paths, None, &key, false)?;
             if verdict == Configured::Back { Some(verdict) } else { None }
         }
         _ => None,
     };
 
-    let held = held.map(|held| keyring(&held));
+    let held = held_keys.map(|keys| keyring(&keys));
     match (verdict, held, stored) {
         (Some(Configured::New), held, stored) => {
             // Move the statements aside first: they must never be found beside the key of another cluster.
@@ -137,10 +138,10 @@ pub fn ensure(paths: &Paths, config: &Config, made_of: Option<String>) -> Result
                 membership_file::set_aside(paths, &stored)?;
             }
             write(&path, &key)?;
-            let made_of = made_of.unwrap_or_default();
+            let former = changed_from.unwrap_or_default();
             let held = held.unwrap_or_default();
             warn!(
-                "the configured key is {configured} now and was {made_of}: {shown} held {held}, and is made anew from it"
+                "the configured key is {configured} now and was {former}: {shown} held {held}, and is made anew from it"
             );
         }
         (Some(Configured::Back), ..) => {
@@ -246,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn of_more_keys_than_a_node_holds_the_first_count() {
+    fn the_keyring_keeps_only_the_first_four_keys_of_the_file() {
         let keys: Vec<[u8; 32]> = (1..=5).map(|key| [key; 32]).collect();
         let text = serde_json::to_string(&keys.iter().map(|key| STANDARD.encode(key)).collect::<Vec<_>>()).unwrap();
         let read = parse(&text).unwrap();

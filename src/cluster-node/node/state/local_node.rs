@@ -133,15 +133,15 @@ impl Node {
         let expelled = expelled::Reader::new(paths).read().unwrap_or_default();
 
         let host = host_address::reachable(&config, subnet);
-        let endpoints = match endpoints(&config.networking.endpoints, host, config.networking.listen_port, subnet) {
-            // No address was found: an interface may get its address late, or lose it for a moment. Uses the stored
-            // endpoints.
-            found if found.is_empty() => stored.as_ref().map(|stored| stored.endpoints.clone()).unwrap_or_default(),
-            found => found,
+        let found = endpoints(&config.networking.endpoints, host, config.networking.listen_port, subnet);
+        // An interface may get its address late, or lose it for a moment. The stored endpoints apply meanwhile.
+        let endpoints = match &stored {
+            Some(stored) if found.is_empty() => stored.endpoints.clone(),
+            _ => found,
         };
 
         let set_back = stored.as_ref().map_or(0, |stored| stored.set_back_in(current_boot_id()));
-        let run = current_boot_id().map(|run| run.wrapping_add(set_back));
+        let run = current_boot_id().map(|boot_id| boot_id.wrapping_add(set_back));
         let generation = stored.as_ref().map_or(0, |stored| stored.generation);
         let legacy_key = stored.as_ref().and_then(|stored| stored.legacy_key.as_ref().or(stored.keys.first()));
         let legacy_key = legacy_key.cloned().unwrap_or_default();
@@ -395,7 +395,7 @@ mod tests {
     use std::path::Path;
 
     #[test]
-    fn a_disk_that_fails_is_no_damaged_identity() {
+    fn an_io_error_is_not_reported_as_a_damaged_identity() {
         let outcome = |error: Error| {
             let failure = unreadable(Path::new("/identity.json"), &error, DAMAGE_ADVICE);
             (failure.code, failure.text.rsplit("; ").next().unwrap_or_default().to_owned())
@@ -412,7 +412,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_was_set_back_counts_until_the_host_starts_anew() {
+    fn the_count_of_clock_set_backs_lasts_until_a_reboot() {
         let claim = |run: u32, set_back: u32| -> StoredState {
             let text = format!(
                 r#"{{"node_id":"a","name":"a","subnet":"a","attempt":0,"address":"10.42.0.1","port":1,"generation":1,
@@ -429,7 +429,7 @@ mod tests {
     }
 
     #[test]
-    fn the_time_of_a_grace_is_that_of_the_host_and_not_of_its_clock() {
+    fn the_uptime_agrees_with_proc_uptime() {
         let text = std::fs::read_to_string("/proc/uptime").unwrap();
         let uptime: u64 = text.split('.').next().unwrap().parse().unwrap();
         assert!((uptime..uptime + 60).contains(&crate::clock::uptime().secs()), "{uptime}");

@@ -42,9 +42,10 @@ pub fn write(paths: &Paths, stored: &Stored) -> base::Result<()> {
         .with_context(|| format!("unable to write {}", path.display()))
 }
 
-/// Moves the membership of this node's cluster aside, in case the new key was a mistake. If this node has no peers in
-/// that cluster and an earlier membership is set aside already, the present one is itself the result of such a mistake,
-/// and is removed instead.
+/// Moves the membership of this node's cluster aside, in case the new key was a mistake.
+///
+/// A membership without peers never replaces one that is set aside already. It is itself the result of such a mistake,
+/// so it is removed.
 pub fn set_aside(paths: &Paths, stored: &Stored) -> Result<(), Failure> {
     let path = paths.membership();
     let previous = paths.previous_membership();

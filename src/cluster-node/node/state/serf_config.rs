@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn the_password_of_the_rpc_follows_from_the_key_and_is_not_it() {
+    fn the_rpc_password_is_derived_from_the_gossip_key() {
         // Expected value computed with Python's hmac, as in k3s_policy::token.
         assert_eq!(
             rpc_password(&config(&[7; 32])).unwrap().as_str(),

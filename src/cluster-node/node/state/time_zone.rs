@@ -54,7 +54,8 @@ fn unknown(paths: &Paths, config: &Config) -> Option<String> {
 pub fn judge(paths: &Paths, merged_node_yaml: &[u8]) -> base::Result<()> {
     let new = NodeYaml::parse(merged_node_yaml).config;
     // A node.yaml that does not load is no error here: the change may be its repair.
-    let is_new = config_file::load(paths).ok().and_then(|active| active.time_zone()) != new.time_zone();
+    let active_zone = config_file::load(paths).ok().and_then(|active| active.time_zone());
+    let is_new = active_zone != new.time_zone();
     match unknown(paths, &new) {
         Some(cause) if is_new => Err(cause.into()),
         _ => Ok(()),

@@ -80,6 +80,9 @@ mod tests {
         });
         let found = |id: &str| At::Id(id.to_owned()).snapshot(&all).ok().flatten().map(|it| it.id.as_str());
 
-        assert_eq!(["aa2", "cc", "aa", "dd"].map(found), [Some("aa2"), Some("aa1"), None, None]);
+        assert_eq!(found("aa2"), Some("aa2"));
+        assert_eq!(found("cc"), Some("aa1"));
+        assert_eq!(found("aa"), None);
+        assert_eq!(found("dd"), None);
     }
 }

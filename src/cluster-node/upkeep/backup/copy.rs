@@ -74,7 +74,9 @@ pub fn apply_records(all: &mut [Snapshot]) {
     // For each snapshot that a record names, by node id and short id: the serial of the run, and the record's entry.
     let mut named = BTreeMap::new();
     for (node_id, record) in &records {
-        named.extend(record.saved.iter().map(|saved| ((node_id.as_str(), short(&saved.id)), (record.serial, saved))));
+        for saved in &record.saved {
+            named.insert((node_id.as_str(), short(&saved.id)), (record.serial, saved));
+        }
     }
 
     for snapshot in all {

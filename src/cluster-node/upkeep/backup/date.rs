@@ -29,6 +29,8 @@ pub fn parse_end(text: &str) -> Option<UnixTime> {
     if ![10, 16, 19].contains(&text.len()) {
         return None;
     }
+
+    // Completes the text with the time of day that it lacks.
     let rest = "0000-00-00T23:59:59".get(text.len()..)?;
     parse(&format!("{}{rest}", text.replace(' ', "T")))
 }
@@ -37,14 +39,20 @@ pub fn parse_end(text: &str) -> Option<UnixTime> {
 pub fn parse_stamp(text: &str) -> Option<UnixTime> {
     let (time, rest) = text.split_at_checked(19)?;
     let zone = rest.trim_start_matches(|letter: char| letter == '.' || letter.is_ascii_digit());
-    let offset = || Some(number::<u64>(zone.get(1..3)?)? * 3600 + number::<u64>(zone.get(4..6)?)? * 60);
 
     match zone.chars().next()? {
         'Z' => parse(time),
-        '+' => parse(time)?.secs().checked_sub(offset()?).map(UnixTime::from_secs),
-        '-' => Some(parse(time)? + Duration::from_secs(offset()?)),
+        '+' => parse(time)?.secs().checked_sub(offset_secs(zone)?).map(UnixTime::from_secs),
+        '-' => Some(parse(time)? + Duration::from_secs(offset_secs(zone)?)),
         _ => None,
     }
+}
+
+/// The size in seconds of the offset `+HH:MM` or `-HH:MM`, without its sign.
+fn offset_secs(zone: &str) -> Option<u64> {
+    let hours = number::<u64>(zone.get(1..3)?)?;
+    let minutes = number::<u64>(zone.get(4..6)?)?;
+    Some(hours * 3600 + minutes * 60)
 }
 
 fn parse(text: &str) -> Option<UnixTime> {

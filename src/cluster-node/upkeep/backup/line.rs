@@ -105,13 +105,16 @@ pub(super) fn records<'a>(all: &'a [Snapshot], node_id: &str) -> impl Iterator<I
 /// for a real predecessor whose last runs the owner has skipped with `--at`, and the repository does not tell the two
 /// cases apart.
 fn is_false_split(all: &[Snapshot], node_id: &str, predecessor: &Predecessor) -> bool {
-    let names_it = |it: &&Snapshot| it.record.as_ref().is_some_and(|it| it.predecessor.as_ref() == Some(predecessor));
-    let first_record = all.iter().filter(|it| it.node_id == node_id).filter(names_it).map(|it| it.time).min();
+    let names_predecessor = |snapshot: &&Snapshot| {
+        snapshot.record.as_ref().is_some_and(|record| record.predecessor.as_ref() == Some(predecessor))
+    };
+    let first_record = all.iter().filter(|it| it.node_id == node_id).filter(names_predecessor).map(|it| it.time).min();
     let Some(first_record) = first_record else { return false };
 
     let is_left_out = |it: &&Snapshot| it.node_id == predecessor.node_id && it.position > Some(predecessor.position);
     // A position without a time is that of a run with a record, and not of a snapshot of 0.3.0.
-    predecessor.position.time == UnixTime::EPOCH
+    let ends_at_a_record = predecessor.position.time == UnixTime::EPOCH;
+    ends_at_a_record
         && all.iter().any(|it| is_left_out(&it))
         && !records(all, node_id).any(|record| record.is_branch)
         && all.iter().filter(is_left_out).all(|it| it.time <= first_record)
@@ -244,12 +247,13 @@ impl<'a> Line<'a> {
     /// that follow it in the line are cut off, even if a wrong clock has given them an earlier time.
     #[must_use]
     pub fn until(&self, Moment { until, now }: Moment) -> Line<'a> {
-        // A time that is neither in the past nor before any snapshot cuts nothing off.
+        // The time is a limit only if it is in the past, or if some snapshot is dated after it.
         let is_a_limit = |until: &UnixTime| *until < now || self.snapshots.iter().any(|it| it.time > *until);
         let Some(until) = until.filter(is_a_limit) else { return self.clone() };
 
-        let early = self.snapshots.iter().zip(1..).filter(|(it, _)| it.time <= until);
-        let length = early.max_by_key(|(it, _)| it.time).map_or(0, |(_, length)| length);
+        let early = self.snapshots.iter().enumerate().filter(|(_, it)| it.time <= until);
+        let latest_early = early.max_by_key(|(_, it)| it.time);
+        let length = latest_early.map_or(0, |(index, _)| index + 1);
 
         let mut line = self.clone();
         line.snapshots.truncate(length);
@@ -342,6 +346,10 @@ mod tests {
         line.snapshots.iter().filter(|it| it.source == DB).map(|it| day_number(it.time)).collect()
     }
 
+    fn days_of_each_line(story: &Story) -> Vec<Vec<u64>> {
+        all(&story.all).iter().map(days).collect()
+    }
+
     fn nights(story: &mut Story, node: &str, days: &[u64]) {
         for day in days {
             story.run(node, *day, &[(DB, Kind::Complete)]);
@@ -356,10 +364,10 @@ mod tests {
         nights(&mut story, "second", &[2]);
         story.succeed("third", "second");
         nights(&mut story, "third", &[3]);
-        assert_eq!(Vec::from_iter(all(&story.all).iter().map(days)), [vec![1, 2, 3]]);
+        assert_eq!(days_of_each_line(&story), [vec![1, 2, 3]]);
 
         nights(&mut story, "first", &[4]);
-        assert_eq!(Vec::from_iter(all(&story.all).iter().map(days)), [vec![1, 2, 3], vec![1, 4]]);
+        assert_eq!(days_of_each_line(&story), [vec![1, 2, 3], vec![1, 4]]);
     }
 
     #[test]
@@ -369,7 +377,7 @@ mod tests {
         nights(&mut story, "new", &[2, 3]);
         story.succeed("new", "old");
         nights(&mut story, "new", &[4]);
-        assert_eq!(Vec::from_iter(all(&story.all).iter().map(days)), [[2, 3, 1, 4]]);
+        assert_eq!(days_of_each_line(&story), [[2, 3, 1, 4]]);
     }
 
     #[test]
@@ -380,7 +388,7 @@ mod tests {
         nights(&mut story, "b", &[2]);
         story.succeed("a", "b");
         nights(&mut story, "a", &[3]);
-        assert_eq!(Vec::from_iter(all(&story.all).iter().map(days)), [[1, 2, 3]]);
+        assert_eq!(days_of_each_line(&story), [[1, 2, 3]]);
     }
 
     #[test]
@@ -390,10 +398,10 @@ mod tests {
         story.succeed("fork", "former");
         nights(&mut story, "former", &[2, 3]);
         nights(&mut story, "fork", &[5]);
-        assert_eq!(Vec::from_iter(all(&story.all).iter().map(days)), [vec![1, 2, 3], vec![1, 5]]);
+        assert_eq!(days_of_each_line(&story), [vec![1, 2, 3], vec![1, 5]]);
 
         story.as_by_0_4_0();
-        assert_eq!(Vec::from_iter(all(&story.all).iter().map(days)), [[1, 2, 3, 5]]);
+        assert_eq!(days_of_each_line(&story), [[1, 2, 3, 5]]);
 
         nights(&mut story, "former", &[6]);
         assert_eq!(all(&story.all).len(), 2);

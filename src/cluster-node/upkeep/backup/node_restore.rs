@@ -123,8 +123,9 @@ impl<'a> Backups<'a> {
             lines.retain(has_files);
         }
 
-        let has_begun = |line: &Line<'a>| Some((last_settings(&line.until(moment))?, line.clone()));
-        let begun = Vec::from_iter(lines.iter().filter_map(has_begun));
+        // The lines that had begun by `moment`, each with its last settings until then.
+        let with_its_settings = |line: &Line<'a>| Some((last_settings(&line.until(moment))?, line.clone()));
+        let begun = Vec::from_iter(lines.iter().filter_map(with_its_settings));
         let mut candidates = begun.clone();
         if let Some(until) = moment.until {
             candidates.retain(|(_, line)| !begun.iter().any(|(_, next)| line.is_superseded(next, until)));
@@ -387,14 +388,18 @@ impl Intent {
     ///
     /// The wait has no time limit, because a dead server cannot be told from an unreachable one.
     pub fn wait(&self, connected: &[Living], runs_k3s: bool) -> Option<String> {
+        let needs_no_peer = self.is_new_cluster || (self.was_alone && !runs_k3s);
+        if needs_no_peer {
+            return None;
+        }
+
         let has_server = connected.iter().any(|node| node.is_server);
-        let lack = match connected {
-            _ if self.is_new_cluster || (self.was_alone && !runs_k3s) => return None,
-            [] if !self.was_alone => {
-                "no member answers; if the cluster lives, give this node the address and the key of 'node-agent invite'"
-            }
-            _ if runs_k3s && !has_server => "no server of k3s is alive; start one",
-            _ => return None,
+        let lack = if connected.is_empty() && !self.was_alone {
+            "no member answers; if the cluster lives, give this node the address and the key of 'node-agent invite'"
+        } else if runs_k3s && !has_server {
+            "no server of k3s is alive; start one"
+        } else {
+            return None;
         };
 
         if self.etcd.is_some() || !runs_k3s {
@@ -486,7 +491,7 @@ mod tests {
     }
 
     #[test]
-    fn damaged_settings_cost_no_file() {
+    fn damaged_settings_fall_back_to_earlier_ones_and_keep_the_later_files() {
         let mut story = Story::default();
         story.run("n", 1, &[]);
         story.run("n", 2, &[(DB, Kind::Complete)]);
@@ -516,7 +521,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_owner_says_that_the_servers_are_lost() {
+    fn a_restore_waits_for_a_server_unless_a_new_cluster_is_requested() {
         let joining = Intent {
             name: "n1".to_owned(),
             series: String::new(),

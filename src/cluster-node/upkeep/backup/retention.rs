@@ -70,12 +70,12 @@ pub fn expired<'a>(line: &Line<'a>, retention: Retention, now: UnixTime) -> Vec<
 /// the retention. Without this rule it could stay for ever, since its own series may get no further snapshot.
 fn is_outlived(snapshot: &Snapshot, line: &Line, retention: Retention) -> bool {
     let own_kind = if snapshot.position.is_some() { snapshot.kind } else { snapshot.tagged };
-    let is_better = |it: &&Snapshot| it.kind.has_data() && it.kind <= own_kind;
+    let is_as_good = |it: &&Snapshot| it.kind.has_data() && it.kind <= own_kind;
     let is_later = |it: &&Snapshot| it.position > snapshot.position && it.time > snapshot.time;
 
     let of_source =
         line.snapshots.iter().copied().filter(|it| it.node_id == line.node_id && it.source == snapshot.source);
-    let later_days = Vec::from_iter(of_source.filter(is_better).filter(is_later).map(|it| day_number(it.time)));
+    let later_days = Vec::from_iter(of_source.filter(is_as_good).filter(is_later).map(|it| day_number(it.time)));
 
     if later_days.is_empty() {
         return false;
@@ -93,12 +93,17 @@ fn is_recent(snapshot: &Snapshot, now: UnixTime) -> bool {
 }
 
 fn periods(retention: Retention) -> [(usize, Period); 3] {
-    // 1970 began on a Thursday, and a week begins on Monday.
-    [
-        (retention.days, |day| day),
-        (retention.weeks, |day| (day + 3) / 7),
-        (retention.months, |day| date(day).0 * 12 + date(day).1),
-    ]
+    [(retention.days, |day| day), (retention.weeks, week_number), (retention.months, month_number)]
+}
+
+/// The number of the week of `day`. 1970 began on a Thursday, and a week begins on Monday.
+fn week_number(day: u64) -> u64 {
+    (day + 3) / 7
+}
+
+fn month_number(day: u64) -> u64 {
+    let (year, month, _) = date(day);
+    year * 12 + month
 }
 
 /// The snapshots of a series that stay: the recent ones, the newest, and the last one of each retained day, week and
@@ -201,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn no_live_snapshot_outlives_one_that_was_complete_until_it_lost_its_record() {
+    fn live_snapshots_never_expire_an_unrecorded_one_that_is_tagged_complete() {
         let mut story = Story::default();
         story.killed_run("n", 0, DB);
         nights(&mut story, 1..400, "n", Kind::Live, DEFAULT);

@@ -313,7 +313,7 @@ impl State {
             |id: &str| last_record.is_some_and(|last| all.iter().any(|it| it.node_id == id && it.time >= last));
 
         let has_written = |(id, end): &(String, Position)| match known.get(id) {
-            Some(known) => known < end && (has_last_run || is_dated_later(id)),
+            Some(known_end) => known_end < end && (has_last_run || is_dated_later(id)),
             None => is_dated_later(id),
         };
         if let Some((node_id, _)) = ends.into_iter().find(has_written) {
@@ -348,8 +348,10 @@ impl State {
             all.push(warning("run", format!("the last backup has failed: {cause}"), remedy));
         }
 
-        let deadline =
-            |last: UnixTime| timetable.next(last).map_or(UnixTime::EPOCH, |due| due + DAY).max(last + MAX_AGE);
+        let deadline = |last: UnixTime| match timetable.next(last) {
+            Some(due) => (due + DAY).max(last + MAX_AGE),
+            None => last + MAX_AGE,
+        };
         if let Some(last) = self.succeeded.filter(|last| now > deadline(*last)) {
             let text = format!("the last successful backup is {} old", format_secs(now.since(last).as_secs()));
             all.push(warning("age", text, "see 'node-agent backup status'"));
@@ -517,7 +519,7 @@ mod tests {
     }
 
     #[test]
-    fn runs_from_before_the_loss_of_the_repository_are_no_copy_of_the_disk() {
+    fn records_from_before_a_lost_repository_are_not_taken_for_a_cloned_disk() {
         let mut story = Story::default();
         story.run("own", 1, &[]);
         story.run("own", 2, &[]);
@@ -541,7 +543,7 @@ mod tests {
     }
 
     #[test]
-    fn each_week_checks_the_next_part_and_a_failure_the_same() {
+    fn the_weekly_check_reads_the_next_part_and_repeats_a_failed_one() {
         let mut state = succeeded();
         state.end_check(NIGHT, Ok(()));
         assert_eq!([6, 7].map(|days| state.part_to_check(NIGHT + DAY * days)), [None, Some(2)]);

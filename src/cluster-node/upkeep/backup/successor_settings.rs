@@ -59,14 +59,15 @@ pub fn node_yaml(files: &Files, name: &str, is_invited: bool, is_new_cluster: bo
     // Someone with write access to the repository could have added an SSH key, and the owner may have removed one since
     // the backup. So the saved keys are left out if the running cluster's cluster.yaml will bring the right ones.
     let mut keys = present_file.login.keys.clone();
-    if keys.is_empty() || shared.is_none() || is_new_cluster {
+    let cluster_brings_keys = shared.is_some() && !is_new_cluster;
+    if keys.is_empty() || !cluster_brings_keys {
         keys.extend(saved_file.login.keys.iter().filter(|key| !present_file.login.keys.contains(key)).cloned());
     }
-    let mut seeds = saved_file.config.discovery.bootstrap_peers.clone();
+
+    let saved_seeds = &saved_file.config.discovery.bootstrap_peers;
     let present_seeds = &present_file.config.discovery.bootstrap_peers;
-    seeds.extend(
-        present_seeds.iter().filter(|seed| !saved_file.config.discovery.bootstrap_peers.contains(seed)).cloned(),
-    );
+    let mut seeds = saved_seeds.clone();
+    seeds.extend(present_seeds.iter().filter(|seed| !saved_seeds.contains(seed)).cloned());
 
     let mut unrestored = OF_THE_COMPUTER.to_vec();
     if saved_file.firewall.closes_ssh() {

@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn the_present_directory_goes_first_and_two_others_are_a_doubt() {
+    fn the_present_directory_is_preferred_and_two_former_ones_are_ambiguous() {
         let mut story = Story::default();
         story.run("n", 1, &[(DB, Kind::Complete), (FORMER_DB, Kind::Complete)]);
         let line = story.line("n");

@@ -100,15 +100,18 @@ pub fn choose(releases: &Releases, situation: Situation, members: impl FnOnce() 
         return Choice::Stay;
     }
 
+    let members = members();
     // A release that is chosen already stays chosen unless it has failed on a member. Choosing it anew would reset the
     // delays after failed downloads and drains.
-    let members = members();
     let cause = if chosen == Some(patch.binary.sha256) {
         failure(patch.version, &members).map(|failure| failure.to_string())
     } else {
         hold(patch.version, is_server, &members)
     };
-    cause.map_or_else(|| Choice::Patch(patch.clone()), Choice::Held)
+    match cause {
+        Some(cause) => Choice::Held(cause),
+        None => Choice::Patch(patch.clone()),
+    }
 }
 
 /// The release for a machine without a k3s. It gets no trial, since there is no earlier k3s to go back to.
@@ -207,6 +210,7 @@ mod tests {
         Releases::parse(list.as_bytes(), "amd64").unwrap()
     }
 
+    /// A living server with the k3s that it `runs`, and the one that has `failed` on it. An empty text means none.
     fn server(runs: &str, failed: &str) -> Member {
         let report = Some(VersionReport { version: version(runs), failed: version(failed) });
         Member { name: "n1".to_owned(), is_server: true, is_alive: true, report }

@@ -20,7 +20,14 @@ pub struct NextHop {
 
 /// Whether the network `outer` contains the whole network `inner`.
 pub(crate) fn contains(outer: Prefix, inner: Prefix) -> bool {
-    outer.1 <= inner.1 && network(outer.0, outer.1).is_some_and(|outer| Some(outer) == network(inner.0, outer.1))
+    let (outer_address, outer_length) = outer;
+    let (inner_address, inner_length) = inner;
+    if outer_length > inner_length {
+        return false;
+    }
+
+    let Some(outer_network) = network(outer_address, outer_length) else { return false };
+    network(inner_address, outer_length) == Some(outer_network)
 }
 
 /// Whether `text` is a domain name. Only such a text from the network may be written into `resolv.conf`.

@@ -69,9 +69,10 @@ impl DnsOption {
 fn domains(mut bytes: &[u8]) -> Vec<Value> {
     let mut found = Vec::new();
     let mut labels = Vec::new();
-    while let Some((label, rest)) =
-        bytes.split_first().and_then(|(length, rest)| rest.split_at_checked((*length).into()))
+    while let Some((&length, after_length)) = bytes.split_first()
+        && let Some((label, rest)) = after_length.split_at_checked(usize::from(length))
     {
+        // An empty label ends a name.
         if label.is_empty() {
             let name = std::mem::take(&mut labels).join(".");
             if is_domain(&name) {

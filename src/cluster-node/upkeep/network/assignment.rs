@@ -87,6 +87,7 @@ mod tests {
         names.split(' ').enumerate().map(interface).collect()
     }
 
+    /// The assignment of each interface, as `NAME:dhcp`, `NAME:waits`, or `NAME:N` with N an index into `settings`.
     fn summary(settings: &[Selector], names: &str) -> String {
         let settings: Vec<_> =
             settings.iter().map(|of| LinkSettings { of: of.clone(), ..LinkSettings::default() }).collect();
@@ -105,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn without_settings_each_card_asks() {
+    fn without_settings_each_nic_uses_dhcp() {
         assert_eq!(summary(&[], "eth0+ br0- eth1"), "eth0:dhcp eth1:dhcp");
     }
 

@@ -45,13 +45,12 @@ impl Lease {
         }
         // By RFC 3442, a client with classless routes ignores the option Router. Many servers leave the default route
         // out of the classless routes, so the router is still used in that case, as NetworkManager does.
-        let has_default_route = routes.iter().any(|route| route.to.1 == 0);
+        let has_default_route = routes.iter().any(|NextHop { to: (_, prefix), .. }| *prefix == 0);
         if !has_default_route && let Some(router) = hosts("router").first().copied() {
             let via = if router == address { None } else { Some(router) };
             routes.push(NextHop { via, ..default_route(router) });
         }
 
-        // udhcpc replaces a malformed domain by "bad".
         let domains = format!("{} {}", text("search"), text("domain"));
         let domains = domains.split(' ').map(|name| name.strip_suffix('.').unwrap_or(name));
         Some(Lease {
@@ -61,6 +60,7 @@ impl Lease {
             routes,
             mtu: text("mtu").parse::<u16>().ok().filter(|mtu| *mtu >= MIN_MTU).map(u32::from),
             dns: hosts("dns"),
+            // udhcpc replaces a malformed domain by "bad".
             search: domains.filter(|name| is_domain(name) && *name != "bad").map(str::to_owned).collect(),
             ntp: hosts("ntpsrv"),
         })

@@ -261,6 +261,8 @@ mod tests {
         let message = option(31, 60, b"\x01a\x07example\0\x03x\ny\0\x03lan\0\0\0\xc0\x0c\0");
         state.advertised.learn("eth1", DnsOption::parse(&message).unwrap(), Time::ZERO);
         assert_eq!(state.resolv_conf(), "search a.example lan\n");
+
+        // The last 20 bytes are the attribute that follows the option. Each cut before them is refused.
         assert!((0..message.len() - 20).all(|length| DnsOption::parse(&message[..length]).is_none()));
         assert_eq!(DnsOption::parse(&option(38, 60, &[0; 8])), None);
     }

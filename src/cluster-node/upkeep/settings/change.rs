@@ -163,8 +163,12 @@ pub enum Step {
 /// owner off, since a removed login or address must not come back. Nor may it if a key below `roles` has changed, since
 /// a role or a binary may have changed the data of k3s.
 fn is_reversible(former: &[u8], content: &[u8]) -> bool {
-    !Difference::between(former, content).can_cut_off
-        && changed_keys(former, content).iter().map(|key| as_written(key)).all(|key| !key.starts_with("roles."))
+    if Difference::between(former, content).can_cut_off {
+        return false;
+    }
+
+    let changes_roles = changed_keys(former, content).iter().any(|key| as_written(key).starts_with("roles."));
+    !changes_roles
 }
 
 impl State {
@@ -272,6 +276,8 @@ impl State {
     /// The node.yaml `own` with up-to-date copies of the values of cluster.yaml; `None` if it has them already.
     pub fn with_copies(&self, own: &[u8]) -> Option<Vec<u8>> {
         let Some(keys) = &self.keys else { return self.shared.as_ref()?.mirrored(own) };
+
+        // Copies the settings without their SSH keys, and then the keys of the newest version.
         let settings = self.shared.clone().and_then(|layer| Layer { replaces_keys: false, ..layer }.mirrored(own));
         keys.mirrored(settings.as_deref().unwrap_or(own)).or(settings)
     }
@@ -394,17 +400,17 @@ impl State {
     fn merge(&mut self) {
         // A trial that the owner confirms keeps the old settings of k3s. The owner's login proves nothing about k3s,
         // whose settings need the lease and a trial by the checks.
-        let by_owner = self.shared_trial().filter(|trial| trial.proof == Proof::Owner);
-        let tried = by_owner.map(|trial| trial.layer.with_k3s_of(self.shared.as_ref()));
-        let only_keys = match by_owner {
+        let owners_trial = self.shared_trial().filter(|trial| trial.proof == Proof::Owner);
+        let layer_with_old_k3s = owners_trial.map(|trial| trial.layer.with_k3s_of(self.shared.as_ref()));
+        let with_only_new_keys = match owners_trial {
             Some(trial) if self.tries_only_keys => {
                 let keys = NodeYaml::parse(trial.layer.file.as_bytes()).login.keys;
                 shared_config::with_keys(&self.effective_with(self.wanted()), &keys)
             }
             _ => None,
         };
-        let merged = only_keys
-            .unwrap_or_else(|| shared_config::effective(self.wanted(), tried.as_ref().or(self.wanted_shared())));
+        let layer = layer_with_old_k3s.as_ref().or(self.wanted_shared());
+        let merged = with_only_new_keys.unwrap_or_else(|| shared_config::effective(self.wanted(), layer));
 
         // The trial's own SSH keys apply if its version is the child of the newest one. If another version has arrived
         // meanwhile, the keys of that version apply.
@@ -647,7 +653,7 @@ mod tests {
     }
 
     #[test]
-    fn a_risky_edit_of_the_partition_is_no_way_back() {
+    fn only_a_bootable_and_risky_edit_of_the_partition_counts_as_untried() {
         let state = State::booted(&file(""));
         assert!(state.is_untried(&file("network: {address: 10.0.0.7/24}")));
         assert!(!state.is_untried(&file("# a comment")));

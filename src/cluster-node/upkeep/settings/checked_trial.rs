@@ -145,8 +145,9 @@ impl CheckedTrial {
         }
         let Examination { results, k3s_failure, switch } = examination?;
 
+        let changes_binary = self.effects.contains(&Effect::K3sBinary);
         match switch {
-            _ if !self.effects.contains(&Effect::K3sBinary) => {}
+            _ if !changes_binary => {}
             Switch::Done => {}
             Switch::Failed(cause) => return Some(Verdict::Bad(Problem::own(cause))),
             // The trial goes on: k3s has restarted with the other new settings, and they need a verdict before a second
@@ -179,7 +180,7 @@ impl CheckedTrial {
         match (self.judge.look(now, sight, steady), switch) {
             (judge::Verdict::Open, _) => None,
             (judge::Verdict::Failed, _) => Some(Verdict::Bad(self.problem.clone())),
-            (judge::Verdict::Passed, Switch::Postponed(cause)) if self.effects.contains(&Effect::K3sBinary) => {
+            (judge::Verdict::Passed, Switch::Postponed(cause)) if changes_binary => {
                 Some(Verdict::Postponed(cause.clone()))
             }
             (judge::Verdict::Passed, _) => Some(Verdict::Good),

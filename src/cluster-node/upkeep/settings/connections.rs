@@ -20,8 +20,10 @@ pub fn allowed_keys(state: &State) -> BTreeSet<String> {
 pub fn logged_key(log: &str, pid: i32) -> Option<&str> {
     let process = format!("[{pid}] ");
     let is_login = |line: &&str| line.contains("Pubkey auth succeeded for 'root'");
-    let begins = |line: &&str| line.contains("Child connection from");
+    let is_connection_start = |line: &&str| line.contains("Child connection from");
     // Reads the log backwards to the start of the connection, since an earlier process may have had the same pid.
-    let mut own = log.lines().rev().filter(|line| line.contains(&process)).take_while(|line| !begins(line));
-    own.find(is_login)?.split(' ').find(|word| word.starts_with("SHA256:"))
+    let mut own_lines =
+        log.lines().rev().filter(|line| line.contains(&process)).take_while(|line| !is_connection_start(line));
+    let login = own_lines.find(is_login)?;
+    login.split(' ').find(|word| word.starts_with("SHA256:"))
 }

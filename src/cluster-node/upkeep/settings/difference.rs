@@ -99,7 +99,8 @@ impl Difference {
                 }
             }
             let (effects, can_cut_off) = consequences(key);
-            difference.add(true, effects, can_cut_off);
+            difference.effects.extend(effects);
+            difference.can_cut_off |= can_cut_off;
         }
 
         for (sign, own, other) in [('-', &old.login, &new.login), ('+', &new.login, &old.login)] {
@@ -107,19 +108,33 @@ impl Difference {
             difference.lines.extend(keys.map(|key| format!("{sign} login.ssh_authorized_keys: {key}")));
         }
 
-        difference.add(old.login != new.login, &[], true);
-        difference.add(old.login.keys.is_empty() != new.login.keys.is_empty(), &[Effect::Ssh], true);
-        difference.add(old.network != new.network, &[Effect::Network], true);
-        difference.changes_firewall = old.firewall != new.firewall;
-        difference.add(difference.changes_firewall, &[Effect::Agent], true);
-        difference.add(old.k3s_binary != new.k3s_binary || old.proxies != new.proxies, &[Effect::K3sBinary], false);
+        difference.can_cut_off |= old.login != new.login;
+        if old.login.keys.is_empty() != new.login.keys.is_empty() {
+            difference.add_risky(&[Effect::Ssh]);
+        }
+        if old.network != new.network {
+            difference.add_risky(&[Effect::Network]);
+        }
+        if old.firewall != new.firewall {
+            difference.changes_firewall = true;
+            difference.add_risky(&[Effect::Agent]);
+        }
+        if old.k3s_binary != new.k3s_binary || old.proxies != new.proxies {
+            difference.effects.insert(Effect::K3sBinary);
+        }
 
         // A unit restarts if the mistakes in its part have changed: it reports the mistakes of the file with which it
         // has started, or has failed because of them.
         let differ = |part| old.mistakes_in(part) != new.mistakes_in(part);
-        difference.add(differ(Part::Network), &[Effect::Network], false);
-        difference.add(differ(Part::Firewall), &[Effect::Agent], false);
-        difference.add(differ(Part::Node), &[Effect::WireGuard, Effect::Gossip, Effect::Agent], true);
+        if differ(Part::Network) {
+            difference.effects.insert(Effect::Network);
+        }
+        if differ(Part::Firewall) {
+            difference.effects.insert(Effect::Agent);
+        }
+        if differ(Part::Node) {
+            difference.add_risky(&[Effect::WireGuard, Effect::Gossip, Effect::Agent]);
+        }
 
         difference
     }
@@ -140,12 +155,10 @@ impl Difference {
         self.changes_network() || self.changes_firewall
     }
 
-    /// If `applies`, adds the `effects`, and records whether the change can cut the owner off.
-    fn add(&mut self, applies: bool, effects: &[Effect], can_cut_off: bool) {
-        if applies {
-            self.effects.extend(effects);
-            self.can_cut_off |= can_cut_off;
-        }
+    /// Adds the `effects` of a change that can cut the owner off.
+    fn add_risky(&mut self, effects: &[Effect]) {
+        self.effects.extend(effects);
+        self.can_cut_off = true;
     }
 }
 

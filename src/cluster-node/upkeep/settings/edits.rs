@@ -113,8 +113,9 @@ pub fn of_logins(file: &NodeYaml, authorized_keys: &str, shadow: &str) -> Vec<Ed
 pub fn with_appended_keys(content: &[u8], authorized_keys: &str) -> Option<Vec<u8>> {
     let old = key_lines(&NodeYaml::parse(content).login.keys.join("\n"));
     let keys = key_lines(authorized_keys);
+    let appended = keys.strip_prefix(old.as_slice())?;
     // Without a key in node.yaml, SSH is off or a unit of the owner provides the keys.
-    if old.is_empty() || keys.strip_prefix(old.as_slice())?.is_empty() {
+    if old.is_empty() || appended.is_empty() {
         return None;
     }
 

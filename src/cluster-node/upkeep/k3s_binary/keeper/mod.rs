@@ -123,7 +123,8 @@ impl Keeper {
 
     /// The wanted binary, if the machine has yet to select it.
     fn pending(&self, facts: &Facts) -> Option<Checksum> {
-        self.wanted().map(|binary| binary.sha256).filter(|wanted| facts.has_tools && facts.selected != Some(*wanted))
+        let wanted = self.wanted()?.sha256;
+        if facts.has_tools && facts.selected != Some(wanted) { Some(wanted) } else { None }
     }
 
     /// The trial, if it is that of the selected binary.
@@ -246,6 +247,7 @@ impl Keeper {
     fn select(&mut self, binary: Checksum, facts: &Facts) -> Action {
         let Preparation { stage, before, waiting_since } = &mut self.preparation;
         let was_starting = *stage != Stage::Cleared && facts.has_run && waiting_since.is_some();
+        // No check has passed with an old k3s that was still starting, so its baseline is empty.
         let recorded = match before.take() {
             None if was_starting => Some(BTreeSet::new()),
             recorded => recorded,
@@ -255,6 +257,7 @@ impl Keeper {
             Some(stuck) if facts.service != Service::Down => Some(stuck.before.clone()),
             _ => recorded,
         };
+        // Without a baseline, no trial begins.
         if let Some(before) = expected {
             self.trial = Some(Trial { binary, previous: facts.selected, before, phase: Phase::Running });
         }

@@ -52,7 +52,9 @@ impl Observation {
     /// Takes the result of the checks. Returns whether the trial has passed.
     pub fn has_passed(&mut self, elapsed: Duration, regression: Option<String>) -> bool {
         let sight = if regression.is_some() { Sight::Broken } else { Sight::Working };
-        self.regression = regression.or(self.regression.take());
+        if regression.is_some() {
+            self.regression = regression;
+        }
         self.judge.look(Time::ZERO + elapsed, sight, K3S_STEADY_TIME) == Verdict::Passed
     }
 }

@@ -34,9 +34,12 @@ impl Keeper {
 
     /// How far the machine is with the wanted binary, after [`Keeper::next`] for these facts.
     pub fn switch(&self, facts: &Facts) -> Switch {
+        if self.is_trying(facts) || facts.must_restart {
+            return Switch::Running;
+        }
+
         let is_about_wanted = self.trial().map(|trial| trial.binary) == self.wanted().map(|binary| binary.sha256);
         match (self.trial_failure(facts), &self.failure) {
-            _ if self.is_trying(facts) || facts.must_restart => Switch::Running,
             (Some(text), _) if is_about_wanted => Switch::Failed(text),
             _ if self.pending(facts).is_none() => Switch::Done,
             (_, Some(failure)) => failure.verdict.clone(),
@@ -99,8 +102,9 @@ impl Keeper {
             _ => {}
         }
 
-        match (self.wanted(), self.named == K3sBinary::Unnamed) {
-            (None, true) if facts.has_program && facts.selected.is_none() => None,
+        let is_unnamed = self.named == K3sBinary::Unnamed;
+        match self.wanted() {
+            None if is_unnamed && facts.has_program && facts.selected.is_none() => None,
             _ if !facts.has_tools => {
                 let severity =
                     if facts.has_run || self.wanted().is_some() { Severity::Error } else { Severity::Warning };
@@ -108,19 +112,19 @@ impl Keeper {
                 let remedy = "upgrade to a release, or to a build with --k3s-tools";
                 Some(Finding::new(severity, Kind::K3sBinary, "this-image-lacks-the-tools-for-k3s", text, remedy))
             }
-            (None, true) if facts.has_program || !facts.has_run => Some(unnamed_finding(Severity::Warning)),
-            (None, _) => Some(unnamed_finding(Severity::Error)),
-            (Some(wanted), _) if facts.selected == Some(wanted.sha256) => None,
-            (Some(wanted), _) if !facts.stored.contains(&wanted.sha256) => {
+            None if is_unnamed && (facts.has_program || !facts.has_run) => Some(unnamed_finding(Severity::Warning)),
+            None => Some(unnamed_finding(Severity::Error)),
+            Some(wanted) if facts.selected == Some(wanted.sha256) => None,
+            Some(wanted) if !facts.stored.contains(&wanted.sha256) => {
                 let key = key_of(format!("k3s-is-being-fetched-from-a-peer-or-from {}", wanted.source));
                 let message = format!("k3s is being fetched from a peer, or from {}", wanted.source);
                 Some(Finding::from_message(progress_severity, Kind::K3sBinary, key, message).waiting())
             }
-            (Some(_), _) if !facts.is_confirmed => step(
+            Some(_) if !facts.is_confirmed => step(
                 "the-new-k3s-waits-for-node-agent-config-confirm",
                 "the new k3s waits for 'node-agent config confirm'",
             ),
-            (Some(_), _) => {
+            Some(_) => {
                 let start = if facts.has_program { "after the drain of this node" } else { "now" };
                 let key = "the-new-k3s-is-verified-and-starts-after-the-drain-of-this-node";
                 step(key, &format!("the new k3s is verified, and starts {start}"))

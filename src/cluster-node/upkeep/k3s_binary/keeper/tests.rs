@@ -153,7 +153,7 @@ fn error_of(keeper: &Keeper, facts: &Facts) -> String {
 }
 
 #[test]
-fn peers_precede_a_url_and_follow_a_file() {
+fn peers_are_asked_before_a_url_and_after_a_local_file() {
     let mut keeper = Keeper::new(named(NEW));
     let mut facts = fresh();
     assert_eq!(run(&mut keeper, &mut facts, 10, |_| None), []);
@@ -177,7 +177,8 @@ fn peers_precede_a_url_and_follow_a_file() {
 
 #[test]
 fn a_power_cut_at_any_step_loses_neither_the_trial_nor_the_way_back() {
-    for (new, steps) in [NEW, CRASHING, DEAF].into_iter().flat_map(|new| (0..250).map(move |steps| (new, steps))) {
+    let cases = [NEW, CRASHING, DEAF].into_iter().flat_map(|new| (0..250).map(move |steps| (new, steps)));
+    for (new, steps) in cases {
         let mut keeper = Keeper::new(named(new));
         let mut facts = Facts { peers: vec![PEER], ..running() };
         // The cut comes after this many steps.
@@ -243,7 +244,7 @@ fn a_full_disk_prevents_a_trial_but_not_the_way_back() {
 }
 
 #[test]
-fn a_failed_minor_version_stays_until_the_judge_lets_it_go() {
+fn a_failed_k3s_stays_selected_while_its_rollback_is_refused() {
     let judge = |action| {
         matches!(action, Action::GoBack(_) | Action::Judge(OLD))
             .then(|| Fault::Refused(k3s_policy::transition::Refusal { key: "restore", message: "restore".into() }))
@@ -301,7 +302,8 @@ fn a_failed_fetch_is_named_and_leaves_the_old_binary_running() {
 
         facts.peers.push(PEER);
         run(&mut keeper, &mut facts, 100, |_| None);
-        assert_eq!(keeper.problem(&facts).is_none(), !matches!(fault, Fault::Unusable(_)));
+        let can_peer_help = !matches!(fault, Fault::Unusable(_));
+        assert_eq!(keeper.problem(&facts).is_none(), can_peer_help);
     }
 }
 
@@ -337,7 +339,7 @@ fn a_k3s_that_never_starts_is_replaced_without_a_drain() {
 }
 
 #[test]
-fn without_the_key_the_image_has_precedence_and_a_lost_k3s_is_an_error() {
+fn without_a_named_binary_the_k3s_of_the_image_wins_and_a_missing_one_is_an_error() {
     let unnamed = || Keeper::new(K3sBinary::Unnamed);
     assert_eq!(select_at_boot(&K3sBinary::Unnamed, &[OLD].into(), Some(OLD), true), None);
     assert_eq!(select_at_boot(&K3sBinary::Unnamed, &[OLD].into(), Some(OLD), false), Some(OLD));
