@@ -83,13 +83,13 @@ impl Claim {
         }
 
         self.index = None;
-        let (suffix, index, choice) = match self.known() {
+        let (suffix, index, choice) = match self.reclaim() {
             Some((suffix, index)) => {
                 self.held_suffix.clone_from(&suffix);
                 (suffix, index, None)
             }
             None => {
-                let (suffix, index, choice) = self.find();
+                let (suffix, index, choice) = self.claim_first_free();
                 let is_new = index.is_some() && self.held_suffix != suffix;
                 if is_new {
                     self.held_suffix.clone_from(&suffix);
@@ -109,12 +109,13 @@ impl Claim {
         self.path.join(format!("{INDEX_FILE}{suffix}"))
     }
 
-    /// The set whose index names our PID 1. A logd that was killed may still hold its lock for a moment.
-    fn known(&self) -> Option<(String, Option<Index>)> {
+    /// Claims the set whose index names our PID 1. A logd that was killed may still hold its lock for a moment.
+    fn reclaim(&self) -> Option<(String, Option<Index>)> {
         let indexes =
             (1..).map(start_index::suffix).map_while(|suffix| Some((fs::read(self.index_of(&suffix)).ok()?, suffix)));
-        let ours = |(index, _): &(Vec<u8>, String)| start_index::owner(index).is_some_and(|owner| owner == self.owner);
-        let (_, suffix) = indexes.into_iter().find(ours)?;
+        let is_ours =
+            |(index, _): &(Vec<u8>, String)| start_index::owner(index).is_some_and(|owner| owner == self.owner);
+        let (_, suffix) = indexes.into_iter().find(is_ours)?;
         match Index::take(&self.index_of(&suffix), &self.owner) {
             // The kernel reuses the numbers of pid namespaces, so another user's earlier PID 1 may have had our name.
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => None,
@@ -123,7 +124,7 @@ impl Claim {
     }
 
     /// Claims the first set that no other PID 1 has locked.
-    fn find(&self) -> (String, Option<Index>, Choice) {
+    fn claim_first_free(&self) -> (String, Option<Index>, Choice) {
         let mut choice = Choice::First;
         for suffix in (1..).map(start_index::suffix) {
             let path = self.index_of(&suffix);
@@ -196,7 +197,9 @@ impl Index {
     /// Writes the line of the owner, unless it is there. The lock is valid without it: a full disk may have space
     /// later.
     fn write_owner(&mut self, owner: &str) {
-        self.has_owner = self.has_owner || self.file.write_all_at(&start_index::owner_line(owner), 0).is_ok();
+        if !self.has_owner {
+            self.has_owner = self.file.write_all_at(&start_index::owner_line(owner), 0).is_ok();
+        }
     }
 
     /// Adds `starts` to the line of the unit `name`, and keeps the last [`STARTS_PER_UNIT`] of them.
@@ -244,9 +247,9 @@ pub(super) fn create_directory(path: &Path) -> io::Result<()> {
 
 /// Whether `path` is still the name of `file`, which may have been deleted or renamed.
 pub(super) fn is_same_file(file: &File, path: &Path) -> bool {
-    let which = |known: fs::Metadata| (known.dev(), known.ino());
-    let open = file.metadata().map(which);
-    fs::symlink_metadata(path).map(which).is_ok_and(|named| open.is_ok_and(|open| open == named))
+    let identity = |known: fs::Metadata| (known.dev(), known.ino());
+    let open = file.metadata().map(identity);
+    fs::symlink_metadata(path).map(identity).is_ok_and(|named| open.is_ok_and(|open| open == named))
 }
 
 #[cfg(test)]

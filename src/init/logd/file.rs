@@ -92,7 +92,7 @@ impl LogFile {
     /// Sets the suffix of the file name.
     pub fn rename(&mut self, suffix: &str) {
         let base = self.base.clone();
-        let path = with(&self.base, suffix);
+        let path = with_suffix(&self.base, suffix);
         *self =
             LogFile { base, path, retention: self.retention, open: None, write_failure: None, rotation_failure: None };
     }
@@ -132,12 +132,12 @@ impl LogFile {
 
     /// The position `after` bytes before the end of the file, or the end itself if the last write failed.
     pub fn position(&self, after: usize) -> Start {
-        let options =
+        let open_for_reading =
             || OpenOptions::new().read(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(&self.path);
-        let file = self.open.as_ref().map_or_else(options, File::try_clone);
-        let (Ok(file), after) = (file, if self.write_failure.is_some() { 0 } else { after as u64 }) else {
+        let Ok(file) = self.open.as_ref().map_or_else(open_for_reading, File::try_clone) else {
             return Start::default();
         };
+        let after = if self.write_failure.is_some() { 0 } else { after as u64 };
         let Ok(known) = file.metadata() else { return Start::default() };
         let mut first = [0; HEAD_BYTES];
         let length = file.read_at(&mut first, 0).unwrap_or(0);
@@ -245,12 +245,12 @@ impl LogFile {
 
     /// The path of the rotated file with this number.
     fn older(&self, number: u16) -> PathBuf {
-        with(&self.path, &format!(".{number}"))
+        with_suffix(&self.path, &format!(".{number}"))
     }
 }
 
 /// `path` with `end` appended to the name.
-fn with(path: &Path, end: &str) -> PathBuf {
+fn with_suffix(path: &Path, end: &str) -> PathBuf {
     let mut path = path.as_os_str().to_owned();
     path.push(end);
     path.into()
@@ -397,7 +397,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_killed_one_wrote_is_known() {
+    fn the_next_logd_finds_how_many_bytes_a_killed_one_wrote() {
         let directory = tempfile::tempdir().unwrap();
         let mut file = LogFile::new(directory.path(), "a", WIDE);
         let mut marked = None;

@@ -3,7 +3,7 @@
 //! logd does not exit on the usual termination signals, because they are meant for the node. It exits when every pipe
 //! is at EOF. PID 1 has both ends of all pipes, and closes them as the last step of a shutdown.
 //!
-//! A killed logd loses no line. What it had not read is still in the pipes. What it had read is in [`stage`], memory
+//! A killed logd loses no line. What it had not read is still in the pipes. What it had read is in [`Stage`], memory
 //! that PID 1 keeps open. The next logd continues from there. If PID 1 replaces a running logd, it sends
 //! [`HAND_OVER`] first.
 #![forbid(unsafe_code)]
@@ -138,7 +138,10 @@ pub fn run(arguments: impl Iterator<Item = OsString>) -> ExitCode {
         }
     }
 
-    if let Some(value) = std::env::var_os(output::VARIABLE).filter(|value| !value.is_empty() && output().is_none()) {
+    if let Some(value) = std::env::var_os(output::VARIABLE)
+        && !value.is_empty()
+        && output().is_none()
+    {
         messages.push(format!(
             "warning: unable to use {}={value:?}: it is none of stdout, stderr and json; it is ignored",
             output::VARIABLE
@@ -161,14 +164,14 @@ pub fn run(arguments: impl Iterator<Item = OsString>) -> ExitCode {
         }
     };
 
-    let given = options.stage.map(|number| inherited::take(number).and_then(Stage::open));
-    if let Some(Err(error)) = &given {
+    let inherited_stage = options.stage.map(|number| inherited::take(number).and_then(Stage::open));
+    if let Some(Err(error)) = &inherited_stage {
         messages.push(format!(
             "warning: unable to use the stage memfd: {}; unwritten lines are lost if logd is killed",
             reason(error)
         ));
     }
-    let stage = given.and_then(Result::ok).or_else(|| Stage::own().ok());
+    let stage = inherited_stage.and_then(Result::ok).or_else(|| Stage::own().ok());
 
     if let Some(writer) = &mut writer {
         writer.set_heartbeat(stage.as_ref().and_then(Stage::heartbeat));
@@ -300,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn a_call_is_taken() {
+    fn a_valid_command_line_is_parsed() {
         let options =
             parse_line("--dir /var/log/cluster-os --stdout --stage=9 5=init 7=node-agent:65536:2 8=web:65536:2:bare")
                 .expect("fine");
@@ -319,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_call_is_refused() {
+    fn an_invalid_command_line_is_refused() {
         for (text, error) in [
             ("", "--dir is missing"),
             ("--dir", "--dir needs a directory"),

@@ -86,7 +86,7 @@ impl LineSplitter {
             self.rest.extend_from_slice(fits);
             // If `after` may begin a separator, the line may end here, and its last piece must not be marked as
             // continued. So a byte is held back for one more piece.
-            let cut = MAX_LINE_BYTES - usize::from(SEPARATOR_TEXT.starts_with(after));
+            let cut = if SEPARATOR_TEXT.starts_with(after) { MAX_LINE_BYTES - 1 } else { MAX_LINE_BYTES };
             let piece = self.rest.get(..cut).unwrap_or_default();
             each(Item::Line(Line { text: piece, goes_on: true }));
             self.rest.drain(..cut);
@@ -98,7 +98,8 @@ impl LineSplitter {
 
 /// The index of the first newline. `skip_until` is std's only way to memchr(3).
 pub(crate) fn find_newline(bytes: &[u8]) -> Option<usize> {
-    let last = { bytes }.skip_until(b'\n').ok()?.checked_sub(1)?;
+    let mut reader = bytes;
+    let last = reader.skip_until(b'\n').ok()?.checked_sub(1)?;
     (bytes.get(last) == Some(&b'\n')).then_some(last)
 }
 
@@ -149,8 +150,8 @@ mod tests {
 
     #[test]
     fn a_separator_ends_a_line_and_is_not_logged() {
-        let seam = std::str::from_utf8(PROCESS_MARKER).unwrap();
-        let text = format!("{seam}one\n{seam}two{seam}{seam}\nthree");
+        let separator = std::str::from_utf8(PROCESS_MARKER).unwrap();
+        let text = format!("{separator}one\n{separator}two{separator}{separator}\nthree");
         let expected = ["START", "one", "START", "two", "START", "START", "", "three"];
         assert_eq!(items(&[text.as_bytes()]), expected);
         for size in 1..8 {
@@ -183,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn the_cuts_of_the_reader_do_not_show() {
+    fn the_lines_do_not_depend_on_the_size_of_the_reads() {
         let text: Vec<u8> = (0..5000_u32).flat_map(|n| format!("line {n}\n").into_bytes()).collect();
         let whole = lines(&[&text]);
         for size in [1, 2, 3, 7, 1000, 4096] {

@@ -32,7 +32,8 @@ const DATA_OFFSET: u64 = HEADER_BYTES + SLOT_COUNT * SLOT_BYTES;
 /// The first bytes of the file, by which it is recognized.
 const MAGIC: &[u8; 8] = b"logd\0\0\0\x01";
 /// The offset and the size of the name in a slot.
-const NAME_FIELD: (u64, usize) = (64, 64);
+const NAME_OFFSET: u64 = 64;
+const NAME_BYTES: usize = 64;
 /// The offset of the two buffers in a slot.
 const BUFFERS_OFFSET: u64 = 4096;
 
@@ -106,9 +107,9 @@ impl SlotTable<'_> {
 
     /// Writes `name` into `slot`, and assigns it.
     fn assign(&mut self, slot: Slot, name: &str) -> io::Result<Option<Slot>> {
-        let mut bytes = [0; NAME_FIELD.1];
+        let mut bytes = [0; NAME_BYTES];
         bytes.iter_mut().zip(name.bytes()).for_each(|(to, byte)| *to = byte);
-        self.stage.file.write_all_at(&bytes, slot.at() + NAME_FIELD.0)?;
+        self.stage.file.write_all_at(&bytes, slot.at() + NAME_OFFSET)?;
         self.known.insert(name.to_owned(), None);
         Ok(Some(slot))
     }
@@ -181,16 +182,16 @@ impl Stage {
 
     /// The name of the pipe that has `slot`; empty if the slot was never used.
     fn name(&self, slot: Slot) -> io::Result<String> {
-        let mut bytes = [0; NAME_FIELD.1];
-        self.file.read_exact_at(&mut bytes, slot.at() + NAME_FIELD.0)?;
+        let mut bytes = [0; NAME_BYTES];
+        self.file.read_exact_at(&mut bytes, slot.at() + NAME_OFFSET)?;
         let name: Vec<u8> = bytes.into_iter().take_while(|&byte| byte != 0).collect();
         Ok(String::from_utf8_lossy(&name).into_owned())
     }
 
     /// The partial line of this pipe, as the last turn left it.
     pub fn rest(&self, slot: Slot) -> io::Result<Vec<u8>> {
-        let [which, first, second] = self.numbers(slot.at())?;
-        self.read(slot.rest(which), if which == 0 { first } else { second })
+        let [valid_buffer, first, second] = self.numbers(slot.at())?;
+        self.read(slot.buffer_at(valid_buffer), if valid_buffer == 0 { first } else { second })
     }
 
     /// The turn that is in progress, if there is one.
@@ -199,13 +200,13 @@ impl Stage {
         if length == 0 {
             return Ok(None);
         }
-        let [slot, which, rest, millis, marked, inode, size] = self.numbers(TURN_OFFSET)?;
+        let [slot, valid_buffer, rest_length, millis, marked, inode, size] = self.numbers(TURN_OFFSET)?;
         let slot = Slot(slot);
         Ok(Some(UnfinishedTurn {
             slot,
             name: self.name(slot)?,
             millis,
-            rest: self.read(slot.rest(which), rest)?,
+            rest: self.read(slot.buffer_at(valid_buffer), rest_length)?,
             bytes: self.read(DATA_OFFSET, length)?,
             mark: (marked != 0).then_some(FileState { inode, size }),
         }))
@@ -213,8 +214,10 @@ impl Stage {
 
     /// Records that a turn of this pipe begins.
     pub fn begin(&self, slot: Slot, millis: u64) -> io::Result<()> {
-        let [which, first, second] = self.numbers(slot.at())?;
-        self.set(TURN_OFFSET, &[slot.0, which, if which == 0 { first } else { second }, millis, 0])
+        let [valid_buffer, first, second] = self.numbers(slot.at())?;
+        let rest_length = if valid_buffer == 0 { first } else { second };
+        let not_marked = 0;
+        self.set(TURN_OFFSET, &[slot.0, valid_buffer, rest_length, millis, not_marked])
     }
 
     /// Moves bytes from `pipe` to this memory, and copies them to `buffer`: as many as it can hold. Returns how many
@@ -245,10 +248,10 @@ impl Stage {
     pub fn commit(&self, slot: Slot, rest: &[u8]) -> io::Result<()> {
         // `rest` goes into the other buffer. If logd is killed now, the next one repeats the turn, and needs the valid
         // buffer unchanged.
-        let [_, which, before] = self.numbers(TURN_OFFSET)?;
-        if before > 0 || !rest.is_empty() {
-            let other = 1 - which.min(1);
-            self.file.write_all_at(rest, slot.rest(other))?;
+        let [_, valid_buffer, old_length] = self.numbers(TURN_OFFSET)?;
+        if old_length > 0 || !rest.is_empty() {
+            let other = 1 - valid_buffer.min(1);
+            self.file.write_all_at(rest, slot.buffer_at(other))?;
             // The new length is written first, and then the index that makes the buffer valid.
             self.set(slot.at() + 8 * (1 + other), &[rest.len() as u64])?;
             self.set(slot.at(), &[other])?;
@@ -301,8 +304,8 @@ impl Slot {
     }
 
     /// The offset of one of its two buffers in the file.
-    fn rest(self, which: u64) -> u64 {
-        self.at() + BUFFERS_OFFSET + which.min(1) * MAX_LINE_BYTES as u64
+    fn buffer_at(self, index: u64) -> u64 {
+        self.at() + BUFFERS_OFFSET + index.min(1) * MAX_LINE_BYTES as u64
     }
 }
 
@@ -313,7 +316,7 @@ mod tests {
     use super::*;
     use units::unit::parser::MAX_UNITS;
 
-    fn twice() -> (Stage, Stage) {
+    fn open_stage_twice() -> (Stage, Stage) {
         let file = memory::file(c"test").expect("memory");
         let again = file.try_clone().expect("a copy");
         (Stage::open(file).expect("a stage"), Stage::open(again).expect("the same"))
@@ -325,7 +328,7 @@ mod tests {
 
     #[test]
     fn a_turn_that_was_not_ended_is_there_for_the_next() {
-        let (first, next) = twice();
+        let (first, next) = open_stage_twice();
         let (reader, mut writer) = pipe().expect("a pipe");
         let slot = slot_of(&first, "b").expect("a slot");
         assert_eq!(first.unfinished_turn().expect("read"), None);
@@ -355,7 +358,7 @@ mod tests {
         first.mark(mark).expect("written");
 
         // Killed during the commit: the new text is in the other buffer, but the old buffer is still the valid one.
-        first.file.write_all_at(b"thr", slot.rest(0)).expect("written");
+        first.file.write_all_at(b"thr", slot.buffer_at(0)).expect("written");
         first.set(slot.at(), &[0]).expect("written");
         left = UnfinishedTurn {
             slot,
@@ -374,7 +377,7 @@ mod tests {
 
     #[test]
     fn slots_are_found_by_name() {
-        let (first, next) = twice();
+        let (first, next) = open_stage_twice();
         let mut slots = first.slots().expect("read");
         let found: Vec<_> = ["a", "b", "a"].iter().map(|name| slots.take(name).expect("written")).collect();
         assert_eq!(found, [Some(Slot(0)), Some(Slot(1)), None], "two pipes of one name");
@@ -386,7 +389,7 @@ mod tests {
 
     #[test]
     fn there_are_slots_for_the_pipes_of_the_largest_table() {
-        let (first, next) = twice();
+        let (first, next) = open_stage_twice();
         let mut slots = first.slots().expect("read");
         let found = (0..=MAX_UNITS).map(|at| slots.take(&at.to_string()).expect("written"));
         assert!(found.eq((0..=MAX_UNITS as u64).map(|at| Some(Slot(at)))));
@@ -395,7 +398,7 @@ mod tests {
 
     #[test]
     fn the_slot_of_a_removed_pipe_is_reused_when_all_are_taken() {
-        let (first, next) = twice();
+        let (first, next) = open_stage_twice();
         let mut slots = first.slots().expect("read");
         let longest = "l".repeat(64);
         assert_eq!(slots.take(&longest).expect("written"), Some(Slot(0)));
@@ -413,7 +416,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_of_something_else_is_refused() {
+    fn a_memfd_with_another_magic_is_refused() {
         let file = File::from(memory::file(c"test").expect("memory"));
         file.set_len(DATA_OFFSET).expect("grown");
         assert!(Stage::open(file.try_clone().expect("a copy").into()).is_ok(), "half ready is as good as new");

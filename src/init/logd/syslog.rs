@@ -34,7 +34,8 @@ pub fn open() -> Option<OwnedFd> {
 pub fn with_timeout(socket: OwnedFd) -> OwnedFd {
     let socket = UnixDatagram::from(socket);
     // The socket blocks only if the timeout could be set.
-    let _ = socket.set_nonblocking(socket.set_read_timeout(Some(RECEIVE_TIMEOUT)).is_err());
+    let has_timeout = socket.set_read_timeout(Some(RECEIVE_TIMEOUT)).is_ok();
+    let _ = socket.set_nonblocking(!has_timeout);
     socket.into()
 }
 
@@ -45,9 +46,11 @@ fn hand_over(socket: &OwnedFd, buffer: &mut [u8]) {
 
     let Ok(sender) = UnixDatagram::unbound() else { return };
     let _ = sender.set_write_timeout(Some(HAND_OVER_TIMEOUT));
-    while let Ok(length @ 1..) = recv(socket.as_raw_fd(), buffer, MsgFlags::MSG_DONTWAIT)
-        && sender.send_to(buffer.get(..length).unwrap_or_default(), dev_log::PATH).is_ok()
-    {}
+    while let Ok(length @ 1..) = recv(socket.as_raw_fd(), buffer, MsgFlags::MSG_DONTWAIT) {
+        if sender.send_to(buffer.get(..length).unwrap_or_default(), dev_log::PATH).is_err() {
+            break;
+        }
+    }
 }
 
 /// Reads the messages that have arrived into `buffer`, a line for each. In a burst, also waits for the next ones, so

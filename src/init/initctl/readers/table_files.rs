@@ -22,20 +22,21 @@ use units::unit::{Table, parse_table};
 pub(crate) fn node_table_paths(root: &Path, warn: &mut dyn FnMut(String)) -> base::Result<Vec<PathBuf>> {
     let directory = root.join("etc/cluster-os");
     let parts = directory.join("units.d");
-    let mut more: Vec<PathBuf> = match fs::read_dir(&parts) {
+    let mut paths: Vec<PathBuf> = match fs::read_dir(&parts) {
         Ok(entries) => {
             entries.flatten().map(|entry| entry.path()).filter(|path| is_table_file(&parts, path, warn)).collect()
         }
         Err(cause) if cause.kind() == io::ErrorKind::NotFound => Vec::new(),
         Err(cause) => base::bail!("{}: {}", parts.display(), reason(&cause)),
     };
-    more.sort();
-    let first = directory.join("units.toml");
+    paths.sort();
+
+    let main_file = directory.join("units.toml");
     // `symlink_metadata` also finds a dangling link: reading it then fails, instead of ignoring the file.
-    if fs::symlink_metadata(&first).is_ok() || more.is_empty() {
-        more.insert(0, first);
+    if fs::symlink_metadata(&main_file).is_ok() || paths.is_empty() {
+        paths.insert(0, main_file);
     }
-    Ok(more)
+    Ok(paths)
 }
 
 /// Whether this file in `directory` is a drop-in of the table. Warns if the file is probably a misnamed drop-in.
@@ -68,7 +69,8 @@ fn read_within_limit(
             return Err(too_large().into());
         }
         let bytes = read(path, left);
-        left = left.checked_sub(bytes.as_ref().map_or(0, Vec::len)).ok_or_else(too_large)?;
+        let length = bytes.as_ref().map_or(0, Vec::len);
+        left = left.checked_sub(length).ok_or_else(too_large)?;
         decode(path, bytes)
     };
     paths.iter().map(read_one).collect()

@@ -63,8 +63,9 @@ impl Zones {
         let zone = self.loaded.iter().find(|(known, _)| known.as_deref() == name).and_then(|(_, zone)| zone.as_ref());
         let Some(zone) = zone else { return 0 };
         // A file of version 1 has no rule for the time after its last transition, which then stays in effect.
-        let last = || zone.find_local_time_type(zone.as_ref().transitions().last()?.unix_leap_time() - 1).ok();
-        zone.find_local_time_type(at).ok().or_else(last).map_or(0, |local| local.ut_offset().into())
+        let at_last_transition =
+            || zone.find_local_time_type(zone.as_ref().transitions().last()?.unix_leap_time() - 1).ok();
+        zone.find_local_time_type(at).ok().or_else(at_last_transition).map_or(0, |local| local.ut_offset().into())
     }
 
     /// The first time of `schedule` after `after`, in the zone `name`.
@@ -74,7 +75,7 @@ impl Zones {
     }
 
     /// The name of the zone, if a job's times depend on a zone that is unknown.
-    fn problem(&mut self, schedule: &str, name: Option<&str>) -> Option<String> {
+    fn missing_zone(&mut self, schedule: &str, name: Option<&str>) -> Option<String> {
         if !matches!(Schedule::parse(schedule), Ok(Schedule::At(_))) || self.load(name) {
             return None;
         }
@@ -83,7 +84,7 @@ impl Zones {
 
     /// The warning for `job`, if its times depend on a zone that is unknown.
     pub fn warning(&mut self, job: &str, schedule: &str, name: Option<&str>) -> Option<String> {
-        let zone = self.problem(schedule, name)?;
+        let zone = self.missing_zone(schedule, name)?;
         let directory = self.root.join(self.directory.strip_prefix("/").unwrap_or(&self.directory));
         let next = if directory.read_dir().is_ok_and(|mut zones| zones.next().is_some()) {
             format!("check its spelling against the files in {}", printable(&self.directory.to_string_lossy()))
@@ -130,16 +131,16 @@ impl Zones {
 pub(crate) fn add_next_starts(status: &mut Status, root: &Path) {
     let mut zones = Zones::new(root, status.time_zone.clone(), status.time_zone_directory.clone());
     let now = now();
-    let is_stopped = status.units.iter().any(|unit| unit.name == JOBD && unit.off());
+    let is_jobd_off = status.units.iter().any(|unit| unit.name == JOBD && unit.off());
     for unit in status.units.iter_mut().filter(|unit| unit.gave_up.is_none() && unit.state != UnitState::Skipped) {
         let (Some(schedule), zone) = (unit.schedule.as_deref(), unit.time_zone.as_deref()) else { continue };
-        if is_stopped {
+        if is_jobd_off {
             unit.why.get_or_insert(format!("its schedule is off, as {JOBD} is"));
             continue;
         }
         let next = zones.next_start(schedule, zone, now);
         unit.next_start = next.and_then(|next| u64::try_from(next).ok()).map(|next| next * 1000);
-        if let Some(zone) = zones.problem(schedule, zone) {
+        if let Some(zone) = zones.missing_zone(schedule, zone) {
             unit.why.get_or_insert(format!("it runs by UTC, as there is no time zone {zone}"));
         }
     }
@@ -171,6 +172,7 @@ mod tests {
     fn zones_are_those_of_the_node() {
         let scratch = tempfile::tempdir().unwrap();
         let root = scratch.path().to_owned();
+        // The hours ahead of UTC in winter and in summer, for a `TZ` of the node and a zone of the job.
         let offsets = |node: Option<&str>, job: Option<&str>| {
             let mut zones = Zones::new(&root, node.map(str::to_owned), None);
             zones.load(job).then(|| [WINTER, SUMMER].map(|at| zones.offset(job, at) / 3600))

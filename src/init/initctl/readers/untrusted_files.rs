@@ -34,9 +34,10 @@ pub(crate) fn read_text(path: &Path, flags: i32) -> io::Result<String> {
 
 /// Reads a file, up to [`MAX_FILE_BYTES`] bytes. Fails if it is not a regular file; see [`open_regular`].
 pub(crate) fn read_bytes(path: &Path, flags: i32) -> io::Result<Vec<u8>> {
-    let other = || io::Error::new(io::ErrorKind::InvalidInput, "it is not a regular file");
-    let file = open_regular(path, flags)?.ok_or_else(other)?;
-    let mut bytes = Vec::with_capacity(usize::try_from(file.metadata()?.len().min(MAX_FILE_BYTES)).unwrap_or(0) + 1);
+    let not_regular = || io::Error::new(io::ErrorKind::InvalidInput, "it is not a regular file");
+    let file = open_regular(path, flags)?.ok_or_else(not_regular)?;
+    let expected_length = usize::try_from(file.metadata()?.len().min(MAX_FILE_BYTES)).unwrap_or(0);
+    let mut bytes = Vec::with_capacity(expected_length + 1);
     file.take(MAX_FILE_BYTES).read_to_end(&mut bytes)?;
     Ok(bytes)
 }

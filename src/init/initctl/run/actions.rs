@@ -149,6 +149,7 @@ impl Action<'_> {
                     continue;
                 }
                 Err(Code::ALREADY_STARTED | Code::NOT_RUNNING) if !matches!(selector, Selector::One(_)) => continue,
+                // These two are printed as errors, but leave the exit code as it is.
                 Err(Code::ALREADY_STARTED) => (self.code.get(), "already started"),
                 Err(Code::NOT_RUNNING) if done == "stopped" => (self.code.get(), "not running"),
                 Err(Code::NOT_RUNNING) => (NOT_RUNNING, "not running"),
@@ -194,8 +195,8 @@ impl Action<'_> {
     }
 
     fn tail(&self, amount: &str, words: &[&str]) {
+        // The stream is 0 for stdout, and 1 for stderr.
         let (name, stream) = match words {
-            // The stream is 0 for stdout, and 1 for stderr.
             [] => return self.fail(FAILURE, "Error: too few arguments"),
             [name] | [name, "stdout"] => (name, 0),
             [name, "stderr"] => (name, 1),
@@ -261,9 +262,8 @@ impl Action<'_> {
             Ok(with_groups(old, &new, groups))
         })?;
 
-        for (kind, verb) in
-            [(Change::Disappeared, "removed"), (Change::Changed, "updated"), (Change::Available, "added")]
-        {
+        let verbs = [(Change::Disappeared, "removed"), (Change::Changed, "updated"), (Change::Available, "added")];
+        for (kind, verb) in verbs {
             for (group, _) in changes.iter().filter(|(_, change)| **change == kind) {
                 if kind != Change::Available {
                     self.say(&format!("{group}: stopped"));

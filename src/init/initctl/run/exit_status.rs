@@ -40,7 +40,10 @@ impl Causes {
     /// The status for a shutdown that has begun. The first call decides.
     pub fn decide(&mut self) -> u8 {
         self.expire();
-        *self.decided.get_or_insert_with(|| self.open.values().min().map_or(OK, |(_, status)| *status))
+        *self.decided.get_or_insert_with(|| {
+            let oldest = self.open.values().min();
+            oldest.map_or(OK, |(_, status)| *status)
+        })
     }
 
     fn expire(&mut self) {

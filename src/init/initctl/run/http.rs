@@ -27,7 +27,7 @@ pub(super) type Accept = Box<dyn Fn() -> io::Result<OwnedFd> + Send>;
 
 /// Looks `host` up in `/etc/hosts`. A static program has no resolver.
 fn resolve(host: &str, port: u16) -> io::Result<SocketAddr> {
-    let listed = || {
+    let from_hosts_file = || {
         let hosts = fs::read_to_string("/etc/hosts").ok()?;
         hosts.lines().find_map(|line| {
             let mut words = line.split('#').next()?.split_whitespace();
@@ -38,7 +38,7 @@ fn resolve(host: &str, port: u16) -> io::Result<SocketAddr> {
     let address = match host {
         "" => Some(Ipv4Addr::UNSPECIFIED),
         "localhost" => Some(Ipv4Addr::LOCALHOST),
-        _ => host.parse().ok().or_else(listed),
+        _ => host.parse().ok().or_else(from_hosts_file),
     };
     let address = address.ok_or_else(|| io::Error::other("the host is neither an IPv4 address nor in /etc/hosts"))?;
     Ok(SocketAddr::new(IpAddr::V4(address), port))
@@ -92,7 +92,9 @@ pub(super) fn listen(socket: &Socket) -> io::Result<Accept> {
 
     // The socket listens only after the chown. Until then the mode applies to the group of this process, which must not
     // be able to connect.
-    socket.owner.map_or(Ok(()), |(user, group)| lchown(path, Some(user), group))?;
+    if let Some((user, group)) = socket.owner {
+        lchown(path, Some(user), group)?;
+    }
     socket::listen(&listener, Backlog::MAXCONN)?;
     let listener = UnixListener::from(listener);
     Ok(Box::new(move || Ok(listener.accept()?.0.into())))
@@ -122,7 +124,9 @@ pub(super) fn read_request(
 
     let mut headers = [httparse::EMPTY_HEADER; MAX_HEADERS];
     let mut request = httparse::Request::new(&mut headers);
-    request.parse(&head).ok().filter(httparse::Status::is_complete).ok_or(BAD_REQUEST)?;
+    if !matches!(request.parse(&head), Ok(httparse::Status::Complete(_))) {
+        return Err(Some(BAD_REQUEST));
+    }
     let header = |name: &str| {
         let found = request.headers.iter().find(|header| header.name.eq_ignore_ascii_case(name));
         found.and_then(|header| str::from_utf8(header.value).ok()).unwrap_or_default()

@@ -28,11 +28,11 @@ pub(super) struct Journal {
     shown: StreamCopy,
     is_json: bool,
     /// Whether this server has replaced an earlier one, which has already reported the events of the next document.
-    is_repeated: bool,
+    is_already_reported: bool,
 }
 
 impl Journal {
-    pub fn new(record: Record, is_repeated: bool) -> Journal {
+    pub fn new(record: Record, is_already_reported: bool) -> Journal {
         let output = env::var_os(output::VARIABLE).and_then(|value| Output::named(&value));
         let stream = if output == Some(Output::Stderr) { libc::STDERR_FILENO } else { libc::STDOUT_FILENO };
         Journal {
@@ -42,7 +42,7 @@ impl Journal {
             log: None,
             shown: StreamCopy::new(stream, "initctl logs init"),
             is_json: output == Some(Output::Json),
-            is_repeated,
+            is_already_reported,
         }
     }
 
@@ -56,8 +56,8 @@ impl Journal {
     /// Logs what has happened until `status`, and returns the events.
     pub fn observe(&mut self, status: &Status) -> Vec<Event> {
         let events = self.observer.observe(&self.record.plan, status);
-        if self.is_repeated {
-            self.is_repeated = false;
+        if self.is_already_reported {
+            self.is_already_reported = false;
             return Vec::new();
         }
 
@@ -81,8 +81,9 @@ impl Journal {
 
     fn write(&mut self, status: &Status, level: Level, text: &str) {
         let (tag, word) = if level == Level::Warn { ("WARN", "warning") } else { ("INFO", "info") };
-        let time = stamp(status.written.saturating_add_signed(time_offset(status) * 1000));
-        let time = time.trim_end_matches('Z').replace('T', " ").replace('.', ",");
+        let local_stamp = stamp(status.written.saturating_add_signed(time_offset(status) * 1000));
+        // `2026-01-31T12:30:00.123Z` becomes `2026-01-31 12:30:00,123`.
+        let time = local_stamp.trim_end_matches('Z').replace('T', " ").replace('.', ",");
         let mut line = format!("{time} {tag} {text}\n").into_bytes();
         if let Some(log) = &mut self.log {
             log.write(&line);

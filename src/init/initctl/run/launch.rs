@@ -72,7 +72,9 @@ pub(crate) fn run(LaunchArgs { stdout, stderr, user, listener, directory }: &Lau
         command.stdin(events).stdout(answers);
     }
 
-    user.map_or(Ok(()), become_user)?;
+    if let Some(uid) = *user {
+        become_user(uid)?;
+    }
     env::set_current_dir(directory).map_err(|cause| unable(FAILURE, "enter the directory", directory, cause))?;
     let file =
         find(program).map_err(|(code, errno)| unable(code, "execute", program, io::Error::from_raw_os_error(errno)))?;
@@ -113,21 +115,21 @@ fn explain(program: &str, file: &str, cause: &io::Error) -> String {
 
 /// The stream behind `fd`, with flags of its own. A socket, and a pipe of another user, cannot be opened again.
 fn reopened(fd: RawFd) -> Option<OwnedFd> {
-    descriptor::reopen_for_writing(fd)
-        .ok()
-        .filter(|reopened| descriptor::clear_status_flags(reopened.as_raw_fd()).is_ok())
+    let stream = descriptor::reopen_for_writing(fd).ok()?;
+    descriptor::clear_status_flags(stream.as_raw_fd()).ok()?;
+    Some(stream)
 }
 
 /// Opens `path` as the output of a program.
 fn open_sink(path: &str) -> io::Result<File> {
     // The container's output may be a socket, or belong to another user, so it is not opened again.
     let duplicate = |is_stdout: bool| {
-        let duplicate = if is_stdout {
+        let fd = if is_stdout {
             io::stdout().as_fd().try_clone_to_owned()
         } else {
             io::stderr().as_fd().try_clone_to_owned()
         };
-        duplicate.map(File::from)
+        fd.map(File::from)
     };
 
     let link = Path::new(path).read_link().unwrap_or_default();

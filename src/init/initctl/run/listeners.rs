@@ -34,8 +34,15 @@ fn fifos(directory: &Path, pid: u32) -> [PathBuf; 2] {
     ["in", "out"].map(|end| directory.join(format!("{pid}.{end}")))
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum End {
+    Read,
+    Write,
+}
+
 /// Opens one end of a FIFO, without waiting for the other.
-fn open_end(path: &Path, writes: bool) -> io::Result<File> {
+fn open_end(path: &Path, end: End) -> io::Result<File> {
+    let writes = end == End::Write;
     let file = File::options().read(!writes).write(writes).custom_flags(libc::O_NONBLOCK).open(path)?;
     descriptor::clear_status_flags(file.as_raw_fd())?;
     Ok(file)
@@ -48,9 +55,10 @@ pub(super) fn join(directory: &Path, pool: &str) -> io::Result<(File, File)> {
     let directory = private_directory::open(directory)?;
     let paths = fifos(&directory, pid);
     paths.iter().try_for_each(|path| create_fifo(path))?;
+    let [events_path, answers_path] = &paths;
     // Without a reader, the open for writing below would fail.
-    let _reader = open_end(&paths[1], false)?;
-    let ends = (open_end(&paths[0], false)?, open_end(&paths[1], true)?);
+    let _reader = open_end(answers_path, End::Read)?;
+    let ends = (open_end(events_path, End::Read)?, open_end(answers_path, End::Write)?);
 
     let joined = writeln!(server, "{pid} {pool}").and_then(|()| server.read_exact(&mut [0]));
     paths.iter().try_for_each(fs::remove_file)?;
@@ -95,9 +103,11 @@ impl Pools {
         let mut state = self.lock();
         state.identifier.clone_from(&plan.server.identifier);
         state.queues.retain(|name, _| plan.has_group(name));
-        for (name, pool) in plan.programs.iter().filter_map(|program| Some((&program.group, program.pool.as_ref()?))) {
+        for program in &plan.programs {
+            let Some(pool) = &program.pool else { continue };
             let new = Queue { pool: pool.clone(), serial: 0, messages: VecDeque::new() };
-            state.queues.entry(name.clone()).or_insert(new).pool.clone_from(pool);
+            let queue = state.queues.entry(program.group.clone()).or_insert(new);
+            queue.pool.clone_from(pool);
         }
     }
 
@@ -170,9 +180,9 @@ impl Pools {
         let (pid, pool) = greeting.split_once(' ').ok_or(io::ErrorKind::InvalidInput)?;
         let pid = pid.parse().map_err(io::Error::other)?;
         let directory = private_directory::open(directory)?;
-        let paths = fifos(&directory, pid);
-        let mut events = open_end(&paths[0], true)?;
-        let mut answers = BufReader::new(open_end(&paths[1], false)?);
+        let [events_path, answers_path] = fifos(&directory, pid);
+        let mut events = open_end(&events_path, End::Write)?;
+        let mut answers = BufReader::new(open_end(&answers_path, End::Read)?);
         drop(directory);
         launcher.write_all(b"\n")?;
 

@@ -53,12 +53,12 @@ pub(super) fn create_fifo(path: &Path) -> io::Result<()> {
 /// `initctl log-files`: copies from the FIFOs to the files, until SIGTERM.
 pub(crate) fn run(arguments: LogFilesArgs) -> Result<u8, Error> {
     let directory = arguments.directory.clone();
-    copy(arguments).map(|()| OK).map_err(|cause| {
+    copy_until_stopped(arguments).map(|()| OK).map_err(|cause| {
         Error::new(FAILURE, format!("unable to read the programs' output in {directory}: {}", reason(&cause)))
     })
 }
 
-fn copy(LogFilesArgs { directory, files, copy, show }: LogFilesArgs) -> io::Result<()> {
+fn copy_until_stopped(LogFilesArgs { directory, files, copy, show }: LogFilesArgs) -> io::Result<()> {
     let signals = SigSet::from(Signal::SIGTERM);
     signals.thread_block()?;
     let stop = SignalFd::new(&signals)?;
@@ -79,6 +79,7 @@ fn copy(LogFilesArgs { directory, files, copy, show }: LogFilesArgs) -> io::Resu
 
     let mut copy = copy.map(Writer::new);
     let mut stderr = StreamCopy::new(libc::STDERR_FILENO, "supervisorctl tail");
+    // An automatic log is one in the private directory.
     let is_automatic = |writer: &Writer| parent(&writer.log.path) == directory;
 
     let mut buffer = vec![0; BUFFER_BYTES];
@@ -90,14 +91,17 @@ fn copy(LogFilesArgs { directory, files, copy, show }: LogFilesArgs) -> io::Resu
         for (fifo, _) in streams.iter().filter(|(_, writer)| pause.is_none() || !is_automatic(writer)) {
             fifo.readers.iter().for_each(|reader| wait.add(reader.as_raw_fd()));
         }
-        let repair = damage.add_to(&mut wait);
-        wait.sleep(pause.into_iter().chain(repair).min())?;
+        let until_repair = damage.add_to(&mut wait);
+        wait.sleep(pause.into_iter().chain(until_repair).min())?;
 
         let is_stopping = wait.ready(stop.as_raw_fd());
         for (fifo, writer) in &mut streams {
             fifo.readers.retain_mut(|reader| {
                 let is_ready = is_stopping || wait.ready(reader.as_raw_fd());
-                let Some(Ok(length)) = is_ready.then(|| reader.read(&mut buffer)) else { return true };
+                if !is_ready {
+                    return true;
+                }
+                let Ok(length) = reader.read(&mut buffer) else { return true };
                 let bytes = &buffer[..length];
                 let is_written = writer.write(bytes);
 
@@ -111,6 +115,8 @@ fn copy(LogFilesArgs { directory, files, copy, show }: LogFilesArgs) -> io::Resu
                 } else if is_automatic(writer) && !writer.has_reached_syslog {
                     stderr.push(bytes);
                 }
+
+                // A FIFO at its end of file is dropped.
                 length > 0
             });
         }
@@ -240,6 +246,8 @@ impl Writer {
         if *backups == 0 {
             return file.set_len(0);
         }
+
+        // Each file moves to the next number, up to the first free one. Number 0 is the log itself.
         let name = |number: u32| if number == 0 { path.clone() } else { path.with_added_extension(number.to_string()) };
         let last = (1..*backups).find(|number| !name(*number).exists()).unwrap_or(*backups);
         (0..last).rev().try_for_each(|number| fs::rename(name(number), name(number + 1)))?;

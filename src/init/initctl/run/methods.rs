@@ -73,6 +73,7 @@ pub(super) fn call(session: &Session, method: &str, mut parameters: Parameters<'
     }
 
     let plan = &session.record.plan;
+    // The stream is 0 for stdout, and 1 for stderr.
     let stream = usize::from(name.contains("Stderr"));
     Ok(match name {
         "getAPIVersion" | "getVersion" => "3.0".into(),
@@ -153,7 +154,8 @@ fn operate(session: &Session, method: &str, mut parameters: Parameters<'_>) -> R
         Some(name) => name.strip_suffix(":*").or(name.strip_suffix(':')).map_or(Selector::One(name), Selector::Group),
     };
     let programs = select(session, selector)?;
-    let outcomes: Outcomes<'_> = match method.split(char::is_uppercase).next() {
+    let verb = method.split(char::is_uppercase).next();
+    let outcomes: Outcomes<'_> = match verb {
         Some("start") => session.start(programs, parameters.waits())?,
         Some("stop") => stop(session, programs, parameters.waits())?,
         Some("signal") => session.signal(programs, &parameters.word()?)?,
@@ -206,8 +208,8 @@ fn tail(log: Option<Log<'_>>, mut parameters: Parameters<'_>) -> Result<Value, F
     let [offset, length] = [parameters.number()?, parameters.number()?].map(|number| number.max(0).unsigned_abs());
     let found = log.and_then(|log| {
         let size = log.size().ok()?;
-        let length_now = if offset < size { length.min(size) } else { 0 };
-        let text = log.part(size - length_now, length_now).ok()?;
+        let returned_length = if offset < size { length.min(size) } else { 0 };
+        let text = log.part(size - returned_length, returned_length).ok()?;
         Some(json!([String::from_utf8_lossy(&text), size, size > offset + length]))
     });
     Ok(found.unwrap_or_else(|| json!(["", 0, false])))

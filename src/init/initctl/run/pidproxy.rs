@@ -30,11 +30,17 @@ fn relay(pid_file: &Path, program: &str, arguments: &[String]) -> io::Result<()>
 
     while waitpid(child, Some(WaitPidFlag::WNOHANG)) == Ok(WaitStatus::StillAlive) {
         let signal = signals.wait()?;
+        if signal == SIGCHLD {
+            continue;
+        }
+
         // A file from an earlier run of the container may name this process.
         let send = |pid: i32| pid > 1 && pid != sys::process::own_pid() && kill(Pid::from_raw(pid), signal).is_ok();
         // The signal goes to the pid in the file, or else to the child: a stop has to work before the daemon has
         // written its file.
-        if signal != SIGCHLD && !read_text(pid_file, 0).is_ok_and(|text| text.trim().parse().is_ok_and(send)) {
+        let daemon: Option<i32> = read_text(pid_file, 0).ok().and_then(|text| text.trim().parse().ok());
+        let is_sent = daemon.is_some_and(send);
+        if !is_sent {
             send(child.as_raw());
         }
     }

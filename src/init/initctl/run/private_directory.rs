@@ -52,8 +52,8 @@ pub(super) fn create() -> Result<PathBuf, Error> {
 
     // If /dev/shm is no mount point yet, PID 1 may mount a tmpfs over it.
     let device = |path: &str| fs::metadata(path).map(|directory| directory.dev()).ok();
-    let is_mounted = device("/dev/shm") != device("/dev");
-    let usable = PRIVATE_DIR_PARENTS.into_iter().filter(|parent| is_mounted || *parent != "/dev/shm");
+    let is_shm_mounted = device("/dev/shm") != device("/dev");
+    let usable = PRIVATE_DIR_PARENTS.into_iter().filter(|parent| is_shm_mounted || *parent != "/dev/shm");
     let mut parents: Vec<&Path> = usable.map(Path::new).collect();
     parents.sort_by_key(|parent| (safe_directory::is_full(parent), !safe_directory::protects_names(parent)));
 
@@ -128,7 +128,7 @@ pub(super) fn hold(directory: &Path) -> io::Result<File> {
 
 /// Opens `directory`. Creates it again if it was removed, or has got another owner or mode.
 pub(super) fn restore(directory: &Path) -> io::Result<OwnDirectory> {
-    if !is_intact(directory, geteuid().as_raw()) && close_if_unchanged(directory).is_none() {
+    if !is_intact(directory, geteuid().as_raw()) && restore_mode_if_unchanged(directory).is_none() {
         // Another of our units may be doing the same. So only the result counts.
         drop(fs::remove_dir_all(directory).or_else(|_| fs::remove_file(directory)));
         drop(directory.parent().map(safe_directory::set_sticky_if_world_writable));
@@ -144,7 +144,7 @@ pub(super) fn restore(directory: &Path) -> io::Result<OwnDirectory> {
 
 /// Restores the mode of `directory` if others could only read it, and cannot have changed it. It then need not be
 /// removed, and its logs stay.
-fn close_if_unchanged(directory: &Path) -> Option<()> {
+fn restore_mode_if_unchanged(directory: &Path) -> Option<()> {
     let opened = OwnDirectory::open(directory).ok()?;
     for entry in fs::read_dir(&*opened).ok()? {
         let entry = entry.ok()?;
@@ -171,7 +171,7 @@ pub(super) struct DamageWatch {
     directory: PathBuf,
     signals: SignalFd,
     /// The kernel sends SIGIO as long as this is open.
-    open: Option<File>,
+    watched: Option<File>,
     /// When to repair the directory.
     due: Option<Instant>,
 }
@@ -183,7 +183,7 @@ impl DamageWatch {
         signals.thread_block()?;
         let signals = SignalFd::with_flags(&signals, SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC)?;
 
-        let mut watch = DamageWatch { directory: directory.to_owned(), signals, open: None, due: None };
+        let mut watch = DamageWatch { directory: directory.to_owned(), signals, watched: None, due: None };
         let directory = watch.renew()?;
         Ok((watch, directory))
     }
@@ -211,10 +211,10 @@ impl DamageWatch {
     /// Restores the directory, and watches it.
     fn renew(&mut self) -> io::Result<OwnDirectory> {
         let directory = restore(&self.directory)?;
-        let open = File::open(&*directory)?;
-        self.open = dnotify::watch_damage(&open).ok().map(|()| open);
+        let handle = File::open(&*directory)?;
+        self.watched = if dnotify::watch_damage(&handle).is_ok() { Some(handle) } else { None };
         // gVisor has no dnotify. And the watch does not report a change that came just before it.
-        let is_watched = self.open.is_some() && is_intact(&self.directory, geteuid().as_raw());
+        let is_watched = self.watched.is_some() && is_intact(&self.directory, geteuid().as_raw());
         self.due = (!is_watched).then(|| Instant::now() + RETRY_DELAY);
         Ok(directory)
     }

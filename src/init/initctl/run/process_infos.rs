@@ -29,7 +29,7 @@ struct Parsed {
     time_offset: i64,
     /// How far the time of `status` may still be advanced: up to just before a program has run for `startsecs`. Only a
     /// new document can show that the program is still up then, and the server asks for one at that time.
-    validity: Duration,
+    max_advance: Duration,
 }
 
 impl ProcessInfos {
@@ -44,7 +44,7 @@ impl ProcessInfos {
             return Err(Code::SHUTDOWN_STATE.of(""));
         }
 
-        parsed.advance();
+        parsed.advance_to_now();
         let selected = name.map_or(Selector::All, Selector::One).select(&parsed.plan);
         let programs = selected.map_err(|_| Code::BAD_NAME.of(name.unwrap_or_default()))?;
         Ok(by_name(programs, &parsed.status).iter().map(|process| process.info(parsed.time_offset)).collect())
@@ -60,14 +60,14 @@ impl Parsed {
         let status = document.read()?.status;
         let plan = Record::read_when_whole(directory)?.plan;
 
-        let validity = next_running(&plan, &status).map_or(Duration::MAX, |time| time - Duration::from_millis(1));
-        Ok(Parsed { time_offset: time_offset(&status), document, plan, status, validity })
+        let max_advance = next_running(&plan, &status).map_or(Duration::MAX, |time| time - Duration::from_millis(1));
+        Ok(Parsed { time_offset: time_offset(&status), document, plan, status, max_advance })
     }
 
     /// Sets the time of the status to the present.
-    fn advance(&mut self) {
-        let millis = u64::try_from(age(&self.status).min(self.validity).as_millis()).unwrap_or(0);
+    fn advance_to_now(&mut self) {
+        let millis = u64::try_from(age(&self.status).min(self.max_advance).as_millis()).unwrap_or(0);
         self.status.written += millis;
-        self.validity -= Duration::from_millis(millis);
+        self.max_advance -= Duration::from_millis(millis);
     }
 }

@@ -93,6 +93,18 @@ pub(super) fn target(directory: &Path) -> Option<Target> {
     Some(Target { pid: Some(private_directory::pid(directory)?), root: Some("/".into()) })
 }
 
+/// How well an init fits a request of `supervisorctl`. The lowest rank is best, and an earlier field counts more.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    /// The request names neither its file nor its address.
+    is_unnamed: bool,
+    /// Its place among the ancestors of this process; `usize::MAX` if it is none of them.
+    distance: usize,
+    /// It belongs to another user, and is not PID 1.
+    is_foreign: bool,
+    pid: Option<i32>,
+}
+
 /// Finds a running init of `initctl run` that this user may control, and its directory. Among several, the first choice
 /// is the one that runs `file` or listens on `address`, and the next is the nearest ancestor of this process. With
 /// `is_exact`, an init with other sockets or programs does not count: a request for an instance that has exited must
@@ -105,9 +117,9 @@ pub(super) fn find(file: Option<&Path>, address: Option<&Address>, is_exact: boo
     let ancestors = process::ancestors();
     let file = file.and_then(|file| file.canonicalize().ok());
 
-    let rank = |directory: PathBuf| {
+    let candidate = |directory: PathBuf| {
         let owner = directory.symlink_metadata().ok()?.uid();
-        let is_foreign = owner != geteuid().as_raw();
+        let is_own = owner == geteuid().as_raw();
         let target = as_user(owner, || target(&directory))?;
         let text = as_user(owner, || read_text(&directory.join(RECORD), libc::O_NOFOLLOW)).ok()?;
         let record: Record = serde_json::from_str(&text).ok()?;
@@ -116,18 +128,18 @@ pub(super) fn find(file: Option<&Path>, address: Option<&Address>, is_exact: boo
         let is_named = sockets.iter().any(|socket| address.is_some_and(|address| leads_to(address, &socket.address)))
             || file.is_some() && record.files.iter().any(|translated| fs::canonicalize(translated).ok() == file);
         let distance = ancestors.iter().position(|pid| Some(*pid) == target.pid).unwrap_or(usize::MAX);
-        // The lowest rank is best: the named init, the nearest ancestor, one of this user or PID 1, the lowest pid.
-        let rank = (!is_named, distance, is_foreign && target.pid != Some(1), target.pid);
+        let is_foreign = !is_own && target.pid != Some(1);
+        let rank = Rank { is_unnamed: !is_named, distance, is_foreign, pid: target.pid };
         let may_be_meant =
             || (address.is_none() || sockets.is_empty()) && has_programs_of(&record.plan, file.as_deref());
         (is_named || !is_exact || may_be_meant()).then_some((rank, owner, target, directory))
     };
 
-    let mut found: Vec<_> = private_directory::list().filter_map(rank).collect();
+    let mut found: Vec<_> = private_directory::list().filter_map(candidate).collect();
     found.sort_by_key(|(rank, ..)| *rank);
     // The directory of a killed instance is still there. If it is the named one, no other instance may stand in for it.
-    if is_exact && found.first().is_some_and(|((is_other, ..), ..)| !is_other) {
-        found.retain(|((is_other, ..), ..)| !is_other);
+    if is_exact && found.first().is_some_and(|(rank, ..)| !rank.is_unnamed) {
+        found.retain(|(rank, ..)| !rank.is_unnamed);
     }
 
     // Each candidate must answer. The document alone proves nothing: a new init has none yet, and the last one outlives
@@ -243,9 +255,11 @@ impl Record {
     /// The environment with which the container was started.
     fn variables(&self) -> Result<BTreeMap<String, String>, Error> {
         // The record of an older version has the variables. Otherwise the server knows them.
-        let (Some(helper), true) = (&self.context.helper, self.context.variables.is_empty()) else {
+        if !self.context.variables.is_empty() {
             return Ok(self.context.variables.clone());
-        };
+        }
+        let Some(helper) = &self.context.helper else { return Ok(BTreeMap::new()) };
+
         let answer = private_directory::connect(Path::new(&helper.directory)).and_then(|mut server| {
             writeln!(server, "{ENVIRONMENT_REQUEST}")?;
             Ok(serde_json::from_reader(BufReader::new(server))?)

@@ -1,4 +1,5 @@
-//! For any kind of file, not only a `supervisord.conf`, it also repairs the private directory.
+//! The server of `initctl run`: it answers XML-RPC, feeds the event listeners, and writes Supervisor's log. For any
+//! kind of file, not only a `supervisord.conf`, it also repairs the private directory.
 //!
 //! The main thread follows PID 1's status. Each client and each listener has a thread, so none holds up another.
 
@@ -75,7 +76,7 @@ struct PrivateFiles {
 
 struct Connection {
     stream: File,
-    is_answered: AtomicBool,
+    is_busy: AtomicBool,
 }
 
 /// Runs the server for the private `directory`. Returns only after a failure.
@@ -86,7 +87,7 @@ pub(crate) fn run(directory: PathBuf) -> Result<u8, Error> {
     let record = Record::recover(&directory)?;
     let (damage, private) = DamageWatch::new(&directory).map_err(unable)?;
     // An old socket shows that an earlier server has run, and has reported the events so far.
-    let is_repeated = fs::remove_file(private.join(SOCKET)).is_ok();
+    let is_restarted = fs::remove_file(private.join(SOCKET)).is_ok();
     let mut files = PrivateFiles::create(&private).map_err(unable)?;
     // The watch does not report what was removed before it began.
     drop(files.restore(&private));
@@ -112,14 +113,14 @@ pub(crate) fn run(directory: PathBuf) -> Result<u8, Error> {
         addresses: sockets.iter().map(|(socket, _)| socket.address.clone()).collect(),
         pools: Pools::default(),
         infos: ProcessInfos::default(),
-        journal: Mutex::new(Journal::new(record, is_repeated)),
+        journal: Mutex::new(Journal::new(record, is_restarted)),
         calls: RwLock::new(()),
     }));
     let document = server.first_document()?;
     for (socket, accept) in sockets {
         spawn(move || server.accept(&accept, socket.login)).map_err(unable)?;
     }
-    spawn(move || server.keep(files, damage)).map_err(unable)?;
+    spawn(move || server.serve_private_directory(files, damage)).map_err(unable)?;
     spawn(move || server.handle_signals(signals)).map_err(unable)?;
     server.follow(&document)
 }
@@ -302,7 +303,7 @@ impl Server {
     }
 
     /// Serves the private socket, and repairs the private directory.
-    fn keep(&'static self, mut files: PrivateFiles, mut damage: DamageWatch) {
+    fn serve_private_directory(&'static self, mut files: PrivateFiles, mut damage: DamageWatch) {
         loop {
             let mut wait = Wait::default();
             wait.add(files.socket.as_raw_fd());
@@ -325,7 +326,7 @@ impl Server {
     fn answer(&self, client: UnixStream) -> io::Result<()> {
         let greeting = listeners::line(&mut BufReader::new(&client))?;
         if greeting == ENVIRONMENT_REQUEST {
-            return { &client }.write_all(&serde_json::to_vec(&container_variables())?);
+            return (&client).write_all(&serde_json::to_vec(&container_variables())?);
         }
         let keeps_running =
             || self.session().and_then(|session| session.current()).is_ok_and(|status| status.goal.is_none());
@@ -344,17 +345,17 @@ impl Server {
             open.retain(|connection| connection.strong_count() > 0);
             if open.len() >= MAX_CONNECTIONS {
                 let is_idle =
-                    |one: &Weak<Connection>| one.upgrade().is_none_or(|one| !one.is_answered.load(Ordering::Relaxed));
-                let Some(oldest) = open.iter().position(is_idle) else {
+                    |one: &Weak<Connection>| one.upgrade().is_none_or(|one| !one.is_busy.load(Ordering::Relaxed));
+                let Some(index) = open.iter().position(is_idle) else {
                     http::refuse(&stream, "503 Service Unavailable");
                     continue;
                 };
-                if let Some(oldest) = open.remove(oldest).upgrade() {
+                if let Some(oldest) = open.remove(index).upgrade() {
                     let _ = shutdown(oldest.stream.as_raw_fd(), Shutdown::Both);
                 }
             }
 
-            let connection = Arc::new(Connection { stream, is_answered: AtomicBool::new(false) });
+            let connection = Arc::new(Connection { stream, is_busy: AtomicBool::new(false) });
             open.push(Arc::downgrade(&connection));
             let login = login.clone();
             // Without a thread, the connection is closed.
@@ -380,7 +381,7 @@ impl Server {
             };
             let (method, parameters) = xml_rpc::parse(&body).map_err(|_| BAD_REQUEST)?;
 
-            connection.is_answered.store(true, Ordering::Relaxed);
+            connection.is_busy.store(true, Ordering::Relaxed);
             let result = match (method.as_str(), &parameters[..]) {
                 ("system.multicall", [Value::Array(calls)]) => Ok(self.multicall(calls)),
                 _ => self.call(&method, &parameters),
@@ -388,7 +389,7 @@ impl Server {
             if http::respond(&connection.stream, &xml_rpc::response(&result)).is_err() || request.is_last {
                 return Ok(());
             }
-            connection.is_answered.store(false, Ordering::Relaxed);
+            connection.is_busy.store(false, Ordering::Relaxed);
         }
     }
 
@@ -449,8 +450,15 @@ impl Server {
             // Supervisor's client sends empty lines after its request.
             let has_left = wait.sleep(Some(Duration::ZERO)) == Ok(true)
                 && sys::descriptor::read_once(stream, &mut [0; 64]).unwrap_or(0) == 0;
-            !has_left
-                && (text.is_empty() || send(&[format!("{:x}\r\n", text.len()).as_bytes(), text, b"\r\n"].concat()))
+            if has_left {
+                return false;
+            }
+            if text.is_empty() {
+                return true;
+            }
+
+            let chunk = [format!("{:x}\r\n", text.len()).as_bytes(), text, b"\r\n"].concat();
+            send(&chunk)
         }));
 
         Some(())

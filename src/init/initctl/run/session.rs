@@ -39,8 +39,8 @@ impl From<Error> for Fault {
 
 /// The processes of `programs`, in the order of their names.
 pub(super) fn by_name<'a>(programs: Vec<&'a Program>, status: &'a Status) -> Vec<Process<'a>> {
-    let mut sorted = BTreeMap::new();
-    sorted.extend(programs.into_iter().map(|program| ((&program.group, &program.name), program)));
+    let sorted: BTreeMap<_, _> =
+        programs.into_iter().map(|program| ((&program.group, &program.name), program)).collect();
     sorted.into_values().filter_map(|program| Process::find(program, status)).collect()
 }
 
@@ -148,12 +148,12 @@ impl Session {
         let before = self.current()?;
         let is_started =
             |program: &Program| Process::find(program, &before).is_some_and(|one| one.state().is_started());
-        let others: Vec<_> = programs.iter().copied().filter(|program| !is_started(program)).collect();
-        self.request(Operation::Start, &others)?;
+        let to_start: Vec<_> = programs.iter().copied().filter(|program| !is_started(program)).collect();
+        self.request(Operation::Start, &to_start)?;
 
         let failures = RefCell::new(BTreeMap::new());
         let starts = |process: Process<'_>| process.unit.restarts + u32::from(process.unit.first_start_us.is_some());
-        self.wait(if waits { others } else { Vec::new() }, &|program, process| {
+        self.wait(if waits { to_start } else { Vec::new() }, &|program, process| {
             // A whole run may have passed between two documents.
             let has_restarted = starts(process) > Process::find(program, &before).map_or(0, starts) + 1;
             let code = match process.state() {
@@ -269,7 +269,10 @@ impl Session {
             if old.programs.iter().filter(|program| program.group == group).any(runs) {
                 return Err(Code::STILL_RUNNING.of(group));
             }
-            old.has_group(group).then(|| with_groups(old, &Plan::default(), &[group])).ok_or(Code::BAD_NAME.of(group))
+            if !old.has_group(group) {
+                return Err(Code::BAD_NAME.of(group));
+            }
+            Ok(with_groups(old, &Plan::default(), &[group]))
         });
         removed.map(drop)
     }
@@ -290,14 +293,14 @@ impl Session {
     fn replace(&self, old: &Plan, new: Plan, restarts: &dyn Fn(&Program) -> bool) -> Result<(), Error> {
         let record = Record { files: self.record.files.clone(), context: self.record.context.clone(), plan: new };
         let status = self.current()?;
-        let runs =
+        let is_affected =
             |program: &&Program| !program.is_task && restarts(program) && Process::find(program, &status).is_some();
-        let running: Vec<_> = old.programs.iter().filter(runs).collect();
+        let running: Vec<_> = old.programs.iter().filter(is_affected).collect();
         running.chunk_by(|one, next| one.group == next.group).rev().try_for_each(|group| self.halt(group))?;
 
         let applied = record.write(&self.directory).and_then(|()| reload::apply(&self.target));
         let plan = if applied.is_ok() { &record.plan } else { old };
-        let stopped: Vec<_> = plan.programs.iter().filter(runs).filter(|program| !program.is_manual).collect();
+        let stopped: Vec<_> = plan.programs.iter().filter(is_affected).filter(|program| !program.is_manual).collect();
         self.request(Operation::Start, &stopped).and(applied.map(drop))
     }
 }

@@ -30,6 +30,10 @@ pub(crate) fn find(target: &Target) -> Option<PathBuf> {
     let table = Document::open(target).ok()?.read().ok()?.status.table.file?;
     let private = Path::new(&table).parent()?.strip_prefix("/").ok()?;
     let is_inside = private.components().all(|part| matches!(part, Component::Normal(_)));
-    Some(target.root().join(private).join(NAME))
-        .filter(|path| is_inside && is_private_directory(private) && path.is_dir())
+    if !is_inside || !is_private_directory(private) {
+        return None;
+    }
+
+    let path = target.root().join(private).join(NAME);
+    path.is_dir().then_some(path)
 }

@@ -103,7 +103,9 @@ fn start_in(
     let settings = plan.process.clone();
     raise_limit("minfds", Resource::RLIMIT_NOFILE, settings.min_files.into());
     raise_limit("minprocs", Resource::RLIMIT_NPROC, settings.min_processes.into());
-    settings.user.map_or(Ok(()), become_user)?;
+    if let Some(uid) = settings.user {
+        become_user(uid)?;
+    }
     spare_logs::provide(&mut init, directory);
     if is_supervisord && !plan.uses_syslog() {
         init.env(syslog::DISABLING_VARIABLE, "1");
@@ -112,7 +114,7 @@ fn start_in(
     context.variables.clear();
     Record { files, context, plan }.write(directory)?;
 
-    let publish = |pid: u32| {
+    let write_pid_files = |pid: u32| {
         if is_supervisord && settings.pid_file.is_none() {
             // Listeners read this default file. The configuration has not asked for it, so a failure is ignored.
             drop(fs::write("supervisord.pid", format!("{pid}\n")));
@@ -126,12 +128,12 @@ fn start_in(
 
     let name = name.map_or_else(|| init.get_program().to_owned(), |name| name.into());
     if settings.detaches {
-        detach(&initctl, name, &init, &publish)
+        detach(&initctl, name, &init, &write_pid_files)
             .map_err(|cause| unable("start clusteros-init in the background", &cause))?;
         return Ok(OK);
     }
 
-    publish(process::id());
+    write_pid_files(process::id());
     Err(unable("execute clusteros-init", &init.arg0(name).exec()))
 }
 
@@ -145,9 +147,9 @@ pub(crate) fn run_detached(name: OsString, program: OsString, arguments: Vec<OsS
     Err(unable("execute clusteros-init", &Command::new(program).arg0(name).args(arguments).stdin(Stdio::null()).exec()))
 }
 
-/// Starts `init` in the background under `name`, and returns once `supervisorctl` can reach it. `publish` gets its pid
-/// before any program runs that might read the pid file.
-fn detach(initctl: &str, name: OsString, init: &Command, publish: &dyn Fn(u32)) -> io::Result<()> {
+/// Starts `init` in the background under `name`, and returns once `supervisorctl` can reach it. `write_pid_files` gets
+/// its pid before any program runs that might read the pid file.
+fn detach(initctl: &str, name: OsString, init: &Command, write_pid_files: &dyn Fn(u32)) -> io::Result<()> {
     let mut command = Command::new(initctl);
     command.args(["detached", "--"]).arg(name).arg(init.get_program()).args(init.get_args());
     for (variable, value) in init.get_envs() {
@@ -158,13 +160,13 @@ fn detach(initctl: &str, name: OsString, init: &Command, publish: &dyn Fn(u32)) 
     }
     let mut child =
         command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).process_group(0).spawn()?;
-    publish(child.id());
+    write_pid_files(child.id());
     drop(child.stdin.take());
 
     let pid = child.id().cast_signed();
     let target = Target { pid: Some(pid), root: None };
-    let is_opening = |unit: &UnitStatus| unit.name == SERVER && unit.first_ready_us.is_none();
-    let is_up = |status: Status| status.pid == pid && !status.units.iter().any(is_opening);
+    let is_starting_server = |unit: &UnitStatus| unit.name == SERVER && unit.first_ready_us.is_none();
+    let is_up = |status: Status| status.pid == pid && !status.units.iter().any(is_starting_server);
     for _ in 0..MAX_POLLS {
         if child.try_wait()?.is_some() {
             return Err(io::Error::other("it has exited; add -n to see why"));

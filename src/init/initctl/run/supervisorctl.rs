@@ -56,8 +56,8 @@ pub(crate) fn run(program: &Path, arguments: Vec<OsString>) -> u8 {
         Ok(matches) => matches,
         Err(code) => return code,
     };
-    if matches.get_one::<String>("serverurl").is_some_and(|url| !Address::from_url(url).as_ref().is_some_and(is_local))
-    {
+    let is_local_url = |url: &str| Address::from_url(url).as_ref().is_some_and(is_local);
+    if matches.get_one::<String>("serverurl").is_some_and(|url| !is_local_url(url)) {
         let text = "unable to reach another host; run supervisorctl in that container";
         return report(Err(Error::new(USAGE, text.to_owned())));
     }
@@ -151,8 +151,8 @@ impl Client {
                 .map_err(|fault| fault.detail.into()),
             None => self.ask_server(line),
         };
-        let code = if words.first() == Some(&"status") { STATUS_UNKNOWN } else { FAILURE };
-        report(result.map_err(|text| Error::new(code, text)))
+        let failure_code = if words.first() == Some(&"status") { STATUS_UNKNOWN } else { FAILURE };
+        report(result.map_err(|text| Error::new(failure_code, text)))
     }
 
     fn ask_server(&self, line: &str) -> base::Result<u8> {
@@ -160,9 +160,9 @@ impl Client {
             "unable to reach supervisord: it does not run, does not answer, or belongs to another user; try initctl status",
         )?;
         let unable = |cause: String| format!("unable to reach supervisord at {}: {cause}", address.url());
-        let text = http::post(address, self.login.as_ref(), &xml_rpc::call(ACTION, &[line.into()]));
-        let (_, mut values) =
-            xml_rpc::parse(&text.map_err(|cause| unable(reason(&cause)))?).map_err(|cause| unable(cause.into()))?;
+        let call = xml_rpc::call(ACTION, &[line.into()]);
+        let response = http::post(address, self.login.as_ref(), &call).map_err(|cause| unable(reason(&cause)))?;
+        let (_, mut values) = xml_rpc::parse(&response).map_err(|cause| unable(cause.into()))?;
         let result: ActionResult = serde_json::from_value(values.pop().unwrap_or_default())
             .map_err(|_| unable("it is shutting down, or is not clusteros-init".to_owned()))?;
         show(result.output.as_bytes());

@@ -41,10 +41,11 @@ pub(crate) fn run(program: &Path, arguments: Vec<OsString>) -> u8 {
         .arg(Arg::new("version").short('v').long("version").action(ArgAction::SetTrue))
         .args(FLAGS.map(|(key, letter)| Arg::new(key).short(letter).long(key).action(ArgAction::SetTrue)))
         .args(VALUES.map(|(key, letter)| Arg::new(key).short(letter).long(key)));
-    match parse(command, arguments).map(|matches| report(start(program, &matches))) {
-        Ok(OK) | Err(OK) => OK,
-        Ok(_) | Err(_) => USAGE,
-    }
+    let code = match parse(command, arguments) {
+        Ok(matches) => report(start(program, &matches)),
+        Err(code) => code,
+    };
+    if code == OK { OK } else { USAGE }
 }
 
 /// Parses `arguments` as Python's `getopt` does, with the further option `-c`. The error is the exit code after the

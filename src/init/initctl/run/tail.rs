@@ -35,10 +35,10 @@ impl Log<'_> {
     pub fn end(&self, bytes: u64) -> io::Result<Vec<u8>> {
         match *self {
             Log::File(path) if Path::new(path).parent().is_some_and(is_private_directory) => {
-                of_private_file(path, bytes)
+                tail_of_private_file(path, bytes)
             }
-            Log::File(path) => of_file(path, bytes),
-            Log::Unit(target, unit) => of_unit(target, unit, bytes),
+            Log::File(path) => tail_of_file(path, bytes),
+            Log::Unit(target, unit) => tail_of_unit(target, unit, bytes),
         }
     }
 
@@ -62,7 +62,7 @@ impl Log<'_> {
                 file.take(length).read_to_end(&mut text).map(|_| text)
             }
             Log::Unit(target, unit) => {
-                let mut text = unread(&mut open_unit(target, unit)?, offset, length)?;
+                let mut text = read_lines(&mut open_unit(target, unit)?, offset, length)?;
                 text.truncate(usize::try_from(length).unwrap_or(usize::MAX));
                 Ok(text)
             }
@@ -87,16 +87,16 @@ fn open_end(path: &str, bytes: u64) -> io::Result<File> {
 }
 
 /// The last `bytes` of a file.
-fn of_file(path: &str, bytes: u64) -> io::Result<Vec<u8>> {
+fn tail_of_file(path: &str, bytes: u64) -> io::Result<Vec<u8>> {
     let mut text = Vec::new();
     open_end(path, bytes)?.take(bytes).read_to_end(&mut text).map(|_| text)
 }
 
 /// The last `bytes` of an automatic log. It is rotated far more often than Supervisor's, so its backup counts too.
-fn of_private_file(path: &str, bytes: u64) -> io::Result<Vec<u8>> {
+fn tail_of_private_file(path: &str, bytes: u64) -> io::Result<Vec<u8>> {
     // In this order, a rotation between the two reads repeats nothing.
-    let mut text = of_file(&format!("{path}.1"), bytes).unwrap_or_default();
-    text.extend(of_file(path, bytes)?);
+    let mut text = tail_of_file(&format!("{path}.1"), bytes).unwrap_or_default();
+    text.extend(tail_of_file(path, bytes)?);
     Ok(text.split_off(text.len().saturating_sub(usize::try_from(bytes).unwrap_or(usize::MAX))))
 }
 
@@ -107,7 +107,7 @@ fn open_unit(target: &Target, unit: &str) -> io::Result<LogReader> {
 }
 
 /// The last `bytes` that `unit` has written.
-fn of_unit(target: &Target, unit: &str, bytes: u64) -> io::Result<Vec<u8>> {
+fn tail_of_unit(target: &Target, unit: &str, bytes: u64) -> io::Result<Vec<u8>> {
     let mut reader = open_unit(target, unit)?;
     // Each line has at least one byte.
     reader.keep_last(bytes)?;
@@ -137,6 +137,7 @@ fn follow_file(path: &str, show: &dyn Fn(&[u8]) -> bool) -> io::Result<()> {
         }
 
         if is_rotated {
+            // The new file is read from its start.
             file = open_end(path, u64::MAX)?;
         }
         thread::sleep(FOLLOW_INTERVAL);
@@ -152,7 +153,7 @@ fn lines(reader: &mut LogReader) -> impl Iterator<Item = io::Result<Vec<u8>>> {
 }
 
 /// Skips `offset` bytes of [`lines`], and reads to the end of the line that completes `length` bytes.
-fn unread(reader: &mut LogReader, mut offset: u64, length: u64) -> io::Result<Vec<u8>> {
+fn read_lines(reader: &mut LogReader, mut offset: u64, length: u64) -> io::Result<Vec<u8>> {
     let mut text = Vec::new();
     for line in lines(reader) {
         let line = line?;
@@ -170,7 +171,7 @@ fn follow_unit(target: &Target, unit: &str, show: &dyn Fn(&[u8]) -> bool) -> io:
     let mut reader = LogReader::open(&files(target), unit)?;
     reader.keep_last(DEFAULT_LINES)?;
     loop {
-        let text = unread(&mut reader, 0, FOLLOW_BYTES)?;
+        let text = read_lines(&mut reader, 0, FOLLOW_BYTES)?;
         if !show(&text) {
             return Ok(());
         }

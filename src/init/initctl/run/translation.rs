@@ -59,6 +59,7 @@ pub(super) fn translate(texts: &[(String, String)], context: &Context) -> Result
     let plan = import::translate(texts, &host(context)).map_err(|text| Error::new(CONFIGURATION, text))?;
     if !plan.tables.is_empty() {
         // The owner's tables may refer to the translated units.
+        // The translated table gets an empty name, by which its own warnings are left out.
         let files = [plan.tables.as_slice(), &[(String::new(), plan.table(context.helper.as_ref()))]].concat();
         for warning in lint(&files).iter().filter(|warning| !warning.file.is_empty()) {
             warn!("{}", printable(&warning.to_string()));

@@ -102,11 +102,14 @@ impl Invocation {
         let usage_error = |mistake: base::Error| {
             format!("unable to read the command line: {mistake}; \"journalctl --help\" lists what there is")
         };
-        let parsed = cli::parse(arguments.to_vec());
-        match parsed.map_err(|mistake| match unsupported::option(unsupported::JOURNALCTL_OPTIONS, arguments) {
-            Some((name, instead)) => format!("unable to take {name}: this option is not supported; {instead}"),
-            None => usage_error(mistake.into()),
-        })? {
+        let parsed = cli::parse(arguments.to_vec()).map_err(|mistake| {
+            match unsupported::option(unsupported::JOURNALCTL_OPTIONS, arguments) {
+                Some((name, instead)) => format!("unable to take {name}: this option is not supported; {instead}"),
+                None => usage_error(mistake.into()),
+            }
+        })?;
+
+        match parsed {
             cli::Invocation::Help(_) => Ok(Invocation::Help),
             cli::Invocation::Version => Ok(Invocation::Version),
             cli::Invocation::Run(line) => Ok(Invocation::logs(line, now).map_err(usage_error)?),
@@ -148,8 +151,7 @@ impl Invocation {
 }
 
 /// Prints the lines that `options` selects, after its names are resolved; with `boot` only those since PID 1 started.
-fn show(options: LogOptions, boot: bool) -> Result<u8, Error> {
-    let mut options = options;
+fn show(mut options: LogOptions, boot: bool) -> Result<u8, Error> {
     let known = log_reader::names(&log_reader::files(&options.target)).unwrap_or_default();
     let status = || Document::open(&options.target).and_then(|document| document.read()).map(|parsed| parsed.status);
     let mut names = Vec::new();

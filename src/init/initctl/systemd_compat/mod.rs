@@ -63,6 +63,7 @@ mod tests {
             let mut all: Vec<&str> = missing.iter().flat_map(|(names, _)| *names).copied().collect();
             all.extend(supported.iter().map(String::as_str));
             all.sort_unstable();
+            // No name occurs twice.
             assert!(all.windows(2).all(|pair| pair.first() != pair.last()), "{all:?}");
         }
     }

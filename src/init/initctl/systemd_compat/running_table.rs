@@ -39,7 +39,7 @@ impl RunningTable {
     pub fn read(target: &Target, status: &Status) -> Result<RunningTable, Error> {
         let texts = running_texts(target, status)?;
         let root = target.root();
-        let now: Vec<(PathBuf, Option<String>)> = paths(&root, status)
+        let on_disk: Vec<(PathBuf, Option<String>)> = paths(&root, status)
             .unwrap_or_default()
             .into_iter()
             .map(|path| (path.clone(), read_text(&path, 0).ok()))
@@ -48,13 +48,14 @@ impl RunningTable {
 
         // PID 1 stores copies of the files. The original of a copy is the file with the same text. If there is none,
         // the file was changed: then the order decides, unless files were added or removed.
-        let has_same_count = now.len() == texts.len();
+        let has_same_count = on_disk.len() == texts.len();
         let files = texts.into_iter().enumerate().map(|(index, (copy, text))| {
-            let same = now.iter().find(|(_, now)| now.as_deref() == Some(text.as_str()));
-            let path = same
-                .or_else(|| now.get(index).filter(|(_, now)| has_same_count && now.is_some()))
-                .map(|(path, _)| path.clone());
-            let path = path.unwrap_or_else(|| PathBuf::from(copy));
+            let same = on_disk.iter().find(|(_, current)| current.as_deref() == Some(text.as_str()));
+            let path = match (same, on_disk.get(index)) {
+                (Some((path, _)), _) => path.clone(),
+                (None, Some((path, Some(_)))) if has_same_count => path.clone(),
+                _ => PathBuf::from(copy),
+            };
             TableFile { name: on_node(&root, &path), text, changed: same.is_none() }
         });
 

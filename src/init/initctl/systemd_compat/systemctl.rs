@@ -280,16 +280,16 @@ fn unsupported_error(arguments: &[OsString]) -> Option<Error> {
     let known = CommandLine::command();
     let mut operands = unsupported::without_options(arguments, &known);
     // Report the command first: its options have no meaning without it.
-    let verb = operands.next().and_then(|verb| {
+    let command_error = operands.next().and_then(|verb| {
         let object = operands.next().map(|unit| format!(" {unit}")).unwrap_or_default();
         let instead = unsupported::instead(unsupported::COMMANDS, verb)?;
         Some(format!("unable to {verb}{object}: this command is not supported; {instead}"))
     });
-    let option = || {
+    let option_error = || {
         let (name, instead) = unsupported::option(unsupported::OPTIONS, arguments)?;
         Some(format!("unable to take {name}: this option is not supported; {instead}"))
     };
-    verb.or_else(option).map(|text| Error::new(FAILURE, text))
+    command_error.or_else(option_error).map(|text| Error::new(FAILURE, text))
 }
 
 /// The description of `systemctl`, for its help and its man page.

@@ -40,7 +40,7 @@ type Selected<'a> = (String, Option<&'a UnitStatus>);
 
 /// `status`: prints a page for each unit, or one for the node.
 pub(super) fn status(options: &SystemctlOptions) -> CommandResult {
-    let status = read_status(options, false)?;
+    let status = read_status(options, IfStale::Warn)?;
     let style = style(options);
     if options.units.is_empty() {
         let list = page::list(&matching_units(&status, options), Style { all: true, legend: false, ..style });
@@ -53,7 +53,9 @@ pub(super) fn status(options: &SystemctlOptions) -> CommandResult {
     for (typed, unit) in select_units(&status, options) {
         let Some(unit) = unit else {
             error!("{}", not_found(&typed, &status, NO_SUCH_UNIT));
-            code = if code == OK { NO_SUCH_UNIT } else { code };
+            if code == OK {
+                code = NO_SUCH_UNIT;
+            }
             continue;
         };
 
@@ -62,7 +64,9 @@ pub(super) fn status(options: &SystemctlOptions) -> CommandResult {
         let page = page::unit_page(&status, unit, origin.as_ref(), &log, style);
         print(&if first { page } else { format!("\n{page}") })?;
         first = false;
-        code = if code == OK { systemd::status(unit) } else { code };
+        if code == OK {
+            code = systemd::status(unit);
+        }
     }
 
     Ok(code)
@@ -70,7 +74,7 @@ pub(super) fn status(options: &SystemctlOptions) -> CommandResult {
 
 /// `show`: prints properties of the units or of the node.
 pub(super) fn show(options: &SystemctlOptions) -> CommandResult {
-    let status = read_status(options, false)?;
+    let status = read_status(options, IfStale::Warn)?;
     let known: Vec<&str> = if options.units.is_empty() {
         NODE.iter().map(|(name, _)| *name).collect()
     } else {
@@ -99,7 +103,7 @@ pub(super) fn show(options: &SystemctlOptions) -> CommandResult {
 
 /// `cat`: prints the parts of the unit table that define the units.
 pub(super) fn cat(options: &SystemctlOptions) -> CommandResult {
-    let status = read_status(options, true)?;
+    let status = read_status(options, IfStale::Ignore)?;
     let running_table =
         RunningTable::read(&options.target, &status).map_err(|error| Error::new(FAILURE, error.to_string()))?;
 
@@ -153,14 +157,14 @@ pub(super) fn is_failed(options: &SystemctlOptions) -> CommandResult {
     if !options.units.is_empty() {
         return print_states(options, systemd::is_failed);
     }
-    let word = systemd::system_state(&read_status(options, true)?);
+    let word = systemd::system_state(&read_status(options, IfStale::Ignore)?);
     print_unless_quiet(options, &format!("{word}\n"))?;
     Ok(if word == "degraded" { OK } else { FAILURE })
 }
 
 /// Prints the state of each selected unit. `code` determines the exit code.
 fn print_states(options: &SystemctlOptions, code: fn(&[Option<&UnitStatus>]) -> u8) -> CommandResult {
-    let status = read_status(options, true)?;
+    let status = read_status(options, IfStale::Ignore)?;
     let units: Vec<Option<&UnitStatus>> = select_units(&status, options).into_iter().map(|(_, unit)| unit).collect();
     let lines = units.iter().map(|unit| format!("{}\n", unit.map_or(INACTIVE, systemd_state).active));
     print_unless_quiet(options, &lines.collect::<String>())?;
@@ -169,7 +173,7 @@ fn print_states(options: &SystemctlOptions, code: fn(&[Option<&UnitStatus>]) -> 
 
 /// `is-enabled`: prints whether the table enables each unit.
 pub(super) fn is_enabled(options: &SystemctlOptions) -> CommandResult {
-    let status = read_status(options, true)?;
+    let status = read_status(options, IfStale::Ignore)?;
     let running_table =
         RunningTable::read(&options.target, &status).map_err(|error| Error::new(FAILURE, error.to_string()))?;
     let units = select_units(&status, options);
@@ -189,7 +193,7 @@ pub(super) fn is_enabled(options: &SystemctlOptions) -> CommandResult {
 /// does. With `--now` they then start or stop the unit.
 pub(super) fn enable_or_disable(verb: &str, options: &SystemctlOptions) -> CommandResult {
     let on = verb != "disable";
-    let status = read_status(options, true)?;
+    let status = read_status(options, IfStale::Ignore)?;
     let running_table =
         RunningTable::read(&options.target, &status).map_err(|error| Error::new(FAILURE, error.to_string()))?;
 
@@ -225,7 +229,7 @@ pub(super) fn enable_or_disable(verb: &str, options: &SystemctlOptions) -> Comma
 
 /// `is-system-running`: prints the state of the node.
 pub(super) fn is_system_running(options: &SystemctlOptions) -> CommandResult {
-    let word = match read_status(options, true) {
+    let word = match read_status(options, IfStale::Ignore) {
         Ok(status) if options.wait_for_startup => wait_for_startup(options, status)?,
         Ok(status) => systemd::system_state(&status),
         Err(_) => "offline",
@@ -252,7 +256,7 @@ fn wait_for_startup(options: &SystemctlOptions, status: Status) -> Result<&'stat
 
 /// `list-units`: prints a table of units.
 pub(super) fn list_units(options: &SystemctlOptions) -> CommandResult {
-    let status = read_status(options, false)?;
+    let status = read_status(options, IfStale::Warn)?;
     let style = style(options);
     let style = Style { all: style.all || !options.states.is_empty(), ..style };
     print_ok(&page::list(&matching_units(&status, options), style))
@@ -260,7 +264,7 @@ pub(super) fn list_units(options: &SystemctlOptions) -> CommandResult {
 
 /// `list-dependencies`: prints the dependencies of each unit as a tree.
 pub(super) fn list_dependencies(options: &SystemctlOptions) -> CommandResult {
-    let status = read_status(options, false)?;
+    let status = read_status(options, IfStale::Warn)?;
     let style = tree::Style { reverse: options.reverse, plain: options.plain, colours: Terminal::detect().colours };
     let mut pages = Vec::new();
     for (typed, unit) in select_units(&status, options) {
@@ -273,7 +277,7 @@ pub(super) fn list_dependencies(options: &SystemctlOptions) -> CommandResult {
 /// `start`, `stop`, `restart`, `reload` and their variants: sends the requests, and waits for the outcome.
 pub(super) fn request(verb: &str, options: &SystemctlOptions) -> CommandResult {
     require_pid(options)?;
-    let status = read_status(options, true)?;
+    let status = read_status(options, IfStale::Ignore)?;
     let running_table = if verb.contains("reload-") { RunningTable::read(&options.target, &status).ok() } else { None };
 
     let mut operations: Vec<(Operation, Vec<String>)> = Vec::new();
@@ -286,11 +290,8 @@ pub(super) fn request(verb: &str, options: &SystemctlOptions) -> CommandResult {
             continue;
         };
 
-        let Some(operation) = operation(
-            verb,
-            unit,
-            running_table.as_ref().is_some_and(|running_table| running_table.reloads(&unit.name)),
-        ) else {
+        let reloads = running_table.as_ref().is_some_and(|running_table| running_table.reloads(&unit.name));
+        let Some(operation) = operation(verb, unit, reloads) else {
             if unit.state == UnitState::Skipped && verb != "stop" {
                 let why = printable(&state_reason(unit));
                 warn!(
@@ -359,9 +360,16 @@ pub(super) fn shut_down(verb: &str, options: &SystemctlOptions) -> CommandResult
     Ok(report_as_systemd(request::shut_down(verb, &options.target)))
 }
 
+/// Whether to warn that the resource usage of the units is missing, if PID 1 has not rewritten its status document.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum IfStale {
+    Warn,
+    Ignore,
+}
+
 /// Reads the status document, after PID 1 has rewritten it. Without permission for that request, reads the existing
-/// one, which is at most 100 ms behind; unless `quietly`, warns that the resource usage of the units is missing.
-fn read_status(options: &SystemctlOptions, quietly: bool) -> Result<Status, Error> {
+/// one, which is at most 100 ms behind.
+fn read_status(options: &SystemctlOptions, if_stale: IfStale) -> Result<Status, Error> {
     let as_systemctl = |error: Error| Error::new(FAILURE, error.to_string());
     let document = Document::open(&options.target).map_err(as_systemctl)?;
     let renewed = document.refresh();
@@ -369,7 +377,7 @@ fn read_status(options: &SystemctlOptions, quietly: bool) -> Result<Status, Erro
         Err(error) if error.code == UNAVAILABLE => {
             return Err(as_systemctl(error.clone().with_hint("nothing can be told")));
         }
-        Err(error) if !quietly => warn!("{error}; what units use is not shown"),
+        Err(error) if if_stale == IfStale::Warn => warn!("{error}; what units use is not shown"),
         Err(_) | Ok(()) => {}
     }
     let mut status = document.read().map_err(as_systemctl)?.status;

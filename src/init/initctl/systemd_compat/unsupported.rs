@@ -140,6 +140,7 @@ pub(super) fn option(missing: Unsupported, arguments: &[OsString]) -> Option<(St
     let arguments = arguments.iter().filter_map(|argument| argument.to_str()).take_while(|argument| *argument != "--");
     arguments.filter(|argument| argument.starts_with('-')).find_map(|argument| {
         let name = argument.split('=').next().unwrap_or_default();
+        // A short option may have its value attached, as in `-ojson`.
         let short = if name.starts_with("--") { name } else { name.get(..2).unwrap_or(name) };
         [name, short].into_iter().find_map(|name| Some((name.to_owned(), instead(missing, name)?)))
     })
@@ -147,8 +148,9 @@ pub(super) fn option(missing: Unsupported, arguments: &[OsString]) -> Option<(St
 
 /// The section with the commands or options of systemd that are not implemented, each with its replacement.
 pub(super) fn missing(tables: &[Unsupported]) -> String {
-    let rows = tables.iter().copied().flatten();
-    rows.fold("\nMissing:\n".to_owned(), |text, (names, instead)| {
-        format!("{text}  {}\n      {instead}\n", names.join(", "))
-    })
+    let mut text = "\nMissing:\n".to_owned();
+    for (names, instead) in tables.iter().copied().flatten() {
+        text = format!("{text}  {}\n      {instead}\n", names.join(", "));
+    }
+    text
 }

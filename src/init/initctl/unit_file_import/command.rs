@@ -49,6 +49,7 @@ impl Command {
             let is_renamed = prefix.contains('@');
 
             let mut words = vec![vec![Piece::Text(file.expand(program))]];
+            // With `@`, the first argument is the `argv[0]`.
             for word in arguments.iter().skip(is_renamed.into()) {
                 let text = if word.source == "\\;" { ";".to_owned() } else { file.expand(&word.text) };
                 if prefix.contains(':') {
@@ -126,7 +127,12 @@ impl Command {
         }
         let argv = Command { words: words.to_vec(), ..self.clone() }.argv()?;
         let argv: Vec<&str> = argv.iter().map(String::as_str).collect();
-        let name = match argv.split_first().filter(|(program, _)| program.rsplit('/').next() == Some("kill"))?.1 {
+        let (program, options) = argv.split_first()?;
+        if program.rsplit('/').next() != Some("kill") {
+            return None;
+        }
+
+        let name = match options {
             [] => "TERM",
             ["-s" | "--signal", name] => name,
             [option] => option.strip_prefix("--signal=").or_else(|| option.strip_prefix('-'))?,
@@ -217,15 +223,15 @@ fn substitute(word: &str, known: &Variables) -> Vec<Vec<Piece>> {
     while let Some((before, after)) = rest.split_once('$') {
         text.push_str(before);
 
-        // systemd leaves `${NAME:-default}` to the program.
-        let braced = after.strip_prefix('{').and_then(|inner| Some(inner.split_at(inner.find(['}', ':'])?)));
-        match braced.and_then(|(name, later)| Some((name, later.strip_prefix('}')?))) {
+        match split_braced_name(after) {
             Some((name, later)) => {
                 rest = later;
                 if let Some(value) = known.get(name) {
                     text.push_str(value);
                 } else if is_variable_name(name) {
-                    pieces.extend(Some(std::mem::take(&mut text)).filter(|text| !text.is_empty()).map(Piece::Text));
+                    if !text.is_empty() {
+                        pieces.push(Piece::Text(std::mem::take(&mut text)));
+                    }
                     pieces.push(Piece::Variable(name.to_owned()));
                 }
             }
@@ -241,6 +247,13 @@ fn substitute(word: &str, known: &Variables) -> Vec<Vec<Piece>> {
         pieces.push(Piece::Text(text));
     }
     vec![pieces]
+}
+
+/// Splits `{NAME}REST` into `NAME` and `REST`. `None` for any other text: systemd leaves `${NAME:-default}` to the
+/// program.
+fn split_braced_name(text: &str) -> Option<(&str, &str)> {
+    let (name, rest) = text.strip_prefix('{')?.split_once('}')?;
+    if name.contains(':') { None } else { Some((name, rest)) }
 }
 
 /// `text` as one word of a shell.

@@ -22,12 +22,12 @@ pub fn convert(file: &UnitFile, is_job: bool, unit: &mut Draft) -> String {
             let key = &condition.key;
             let path = file.expand(&condition.value);
             let when = format!("{{ path = {} }}", literal(&path));
-            let fits = !is_job && key == "ConditionPathExists" && path.starts_with('/') && !unit.has("when");
+            let can_be_when = !is_job && key == "ConditionPathExists" && path.starts_with('/') && !unit.has("when");
 
             if is_job && let Some(test) = shell_test(file, condition) {
                 guard.push_str(&test);
                 unit.note(format!("{key}: the command tests it, as its user; a skipped run counts as a success"));
-            } else if fits && unit.try_set("when", when) {
+            } else if can_be_when && unit.try_set("when", when) {
                 unit.note(format!("{key}: it is tested when the table is read, not at each start"));
             } else {
                 unit.note(format!("{key}={} is not tested", condition.value));
@@ -42,7 +42,10 @@ pub fn convert(file: &UnitFile, is_job: bool, unit: &mut Draft) -> String {
 fn shell_test(file: &UnitFile, condition: &Setting) -> Option<String> {
     let (_, operators) = FILE_TESTS.iter().find(|(key, _)| *key == condition.key)?;
     let value = file.expand(&condition.value);
-    let (path, exits_if) = value.strip_prefix('!').map_or((&*value, "||"), |path| (path, "&&"));
+    let (path, connective) = match value.strip_prefix('!') {
+        Some(path) => (path, "&&"),
+        None => (value.as_str(), "||"),
+    };
     let tests: Vec<String> = operators.iter().map(|operator| format!("[ {operator} {} ]", quoted(path))).collect();
-    path.starts_with('/').then(|| format!("{} {exits_if} exit 0; ", tests.join(" && ")))
+    path.starts_with('/').then(|| format!("{} {connective} exit 0; ", tests.join(" && ")))
 }

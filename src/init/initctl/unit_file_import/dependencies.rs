@@ -15,7 +15,7 @@ pub fn convert(file: &UnitFile, names: &[String], mut needs: Vec<String>, unit: 
     let mut binds = Vec::new();
     let mut wants = Vec::new();
     // The services that a stronger key has named already.
-    let mut covered = Vec::new();
+    let mut covered: Vec<String> = Vec::new();
 
     for key in ["BindsTo", "Requires", "Wants", "After"] {
         let (table_key, dependencies) = match key {
@@ -25,7 +25,9 @@ pub fn convert(file: &UnitFile, names: &[String], mut needs: Vec<String>, unit: 
         };
 
         let mut absent = Vec::new();
-        for other in file.take_units(key).into_iter().filter(|other| !covered.contains(other)).collect::<Vec<_>>() {
+        let mut others = file.take_units(key);
+        others.retain(|other| !covered.contains(other));
+        for other in others {
             match other.strip_suffix(".service").map(unit_name) {
                 // Without `After=` systemd starts both at once, and the other one may be ordered after this one.
                 Some(name) if names.contains(&name) && after.contains(&other) && name != unit.name => {
@@ -34,7 +36,9 @@ pub fn convert(file: &UnitFile, names: &[String], mut needs: Vec<String>, unit: 
                 Some(name) => absent.push(name),
                 None => unit.leave_out(&format!("{key}={other}")),
             }
-            covered.extend((key != "After" && other.ends_with(".service")).then_some(other));
+            if key != "After" && other.ends_with(".service") {
+                covered.push(other);
+            }
         }
 
         if !absent.is_empty() {
@@ -87,9 +91,9 @@ fn start_limit(file: &UnitFile, unit: &mut Draft) {
         return;
     }
     let limit = after.parse::<u32>().ok().zip(duration(within));
-    if !limit
-        .is_some_and(|(after, within)| unit.try_set("give-up", format!("{{ after = {after}, within = {within} }}")))
-    {
+    let give_up = limit.map(|(after, within)| format!("{{ after = {after}, within = {within} }}"));
+    let is_converted = give_up.is_some_and(|value| unit.try_set("give-up", value));
+    if !is_converted {
         burst.iter().chain(&interval).for_each(|setting| unit.leave_out(&setting.key));
     }
 }

@@ -41,7 +41,8 @@ impl Draft {
 
     /// Adds a key that comes from the setting `source`, or names that setting if the value is `None` or invalid.
     pub fn set(&mut self, source: &str, key: &'static str, value: Option<String>) {
-        if !value.is_some_and(|value| self.try_set(key, value)) {
+        let is_set = value.is_some_and(|value| self.try_set(key, value));
+        if !is_set {
             self.leave_out(source);
         }
     }

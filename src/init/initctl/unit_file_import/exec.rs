@@ -58,7 +58,9 @@ impl Commands {
             let is_valid = |word: &String| word.split_once('=').is_some_and(|(name, _)| is_variable_name(name));
             let (valid, invalid): (Vec<_>, Vec<_>) =
                 words.iter().flatten().map(|word| file.expand(&word.text)).partition(is_valid);
-            assigned.extend(valid.iter().filter_map(|word| word.split_once('=')).map(|(a, b)| (a.into(), b.into())));
+            assigned.extend(
+                valid.iter().filter_map(|word| word.split_once('=')).map(|(name, value)| (name.into(), value.into())),
+            );
             if words.is_none() || !invalid.is_empty() {
                 unit.note(format!("Environment={value} is not only NAME=VALUE: the rest is left out, as by systemd"));
             }
@@ -67,7 +69,9 @@ impl Commands {
         // The values that are certain now. An env-file may replace those of `Environment=`.
         let mut known = variables.clone();
         known.extend(assigned.clone());
-        known.retain(|name, _| !has_file || !assigned.contains_key(name));
+        if has_file {
+            known.retain(|name, _| !assigned.contains_key(name));
+        }
 
         let has_account = unit.has("user") || unit.has("group") || unit.has("capabilities");
         let is_confined = unit.has("no-new-privileges");
@@ -75,14 +79,15 @@ impl Commands {
 
         let mut read = |keys: &[&'static str]| {
             let mut commands = Vec::new();
-            for (key, line) in keys.iter().flat_map(|key| file.take_all("Service", key).into_iter().map(|a| (*key, a)))
-            {
-                let parsed = Command::parse(file, key, line, &known);
-                if parsed.is_none() {
-                    unit.note(format!("{key}={line} cannot be read, and fails"));
+            for &key in keys {
+                for line in file.take_all("Service", key) {
+                    let mut parsed = Command::parse(file, key, line, &known);
+                    if parsed.is_none() {
+                        unit.note(format!("{key}={line} cannot be read, and fails"));
+                        parsed = Command::parse(file, key, "/bin/false", &known);
+                    }
+                    commands.extend(parsed.unwrap_or_default());
                 }
-                commands
-                    .extend(parsed.or_else(|| Command::parse(file, key, "/bin/false", &known)).into_iter().flatten());
             }
 
             for command in &mut commands {
@@ -176,10 +181,11 @@ impl Commands {
         let groups: Vec<&[Command]> = self.start.chunk_by(|a, b| a.is_privileged == b.is_privileged).collect();
         // The commands are grouped by their user, and one group becomes the unit itself: usually the last. For a job it
         // is the group with the first `ExecStart`, because only the units after the job can share its schedule.
-        let has_start = |group: &&[Command]| is_job && group.iter().any(|command| command.key == "ExecStart");
-        let (earlier, rest) =
-            groups.split_at(groups.iter().position(has_start).unwrap_or(groups.len().saturating_sub(1)));
-        let (main, later) = rest.split_first().map_or((&[][..], &[][..]), |(main, later)| (*main, later));
+        let is_start_of_job = |group: &&[Command]| is_job && group.iter().any(|command| command.key == "ExecStart");
+        let main_index = groups.iter().position(is_start_of_job).unwrap_or(groups.len().saturating_sub(1));
+        let (earlier, rest) = groups.split_at(main_index);
+        let main: &[Command] = rest.first().copied().unwrap_or_default();
+        let later = rest.get(1..).unwrap_or_default();
 
         let numbered = |word: &str, index| if index == 0 { word.to_owned() } else { format!("{word}{}", index + 1) };
         let mut before: Vec<Draft> = Vec::new();

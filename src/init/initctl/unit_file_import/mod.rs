@@ -43,10 +43,9 @@ pub(super) fn translate(files: &[(String, String)]) -> String {
             return format!("# {what} {file} is left out, as there is a unit {name} already: convert it alone\n");
         }
 
-        let (its_timers, others) =
+        let (its_timers, others): (Vec<UnitFile>, Vec<UnitFile>) =
             timers.drain(..).partition(|timer| timer::service_name(timer) == service.file_name());
         timers = others;
-        let its_timers: Vec<UnitFile> = its_timers;
         service::convert(service, &its_timers, &names)
     };
 
@@ -56,14 +55,15 @@ pub(super) fn translate(files: &[(String, String)]) -> String {
 /// Parses `files`, and merges their drop-ins into them: those on the disk, and those among `files`.
 fn with_drop_ins(files: &[(String, String)]) -> Vec<UnitFile> {
     let parsed = || files.iter().map(|source| (source, UnitFile::parse(&source.0, &source.1)));
-    let (given, whole): (Vec<_>, Vec<_>) = parsed().partition(|(_, file)| file.is_drop_in);
+    let (given_drop_ins, unit_files): (Vec<_>, Vec<_>) = parsed().partition(|(_, file)| file.is_drop_in);
     let merge = |((path, _), mut file): (&(String, String), UnitFile)| {
         // A drop-in stays a file of its own only if its unit file is not given.
         if file.is_drop_in {
-            return whole.iter().all(|(_, other)| other.file_name() != file.file_name()).then_some(file);
+            let has_unit_file = unit_files.iter().any(|(_, other)| other.file_name() == file.file_name());
+            return if has_unit_file { None } else { Some(file) };
         }
         let mut found = drop_ins::read(path);
-        for (source, _) in given.iter().filter(|(_, other)| other.file_name() == file.file_name()) {
+        for (source, _) in given_drop_ins.iter().filter(|(_, other)| other.file_name() == file.file_name()) {
             found.insert(Path::new(&source.0).file_name().unwrap_or_default().to_owned(), Ok((*source).clone()));
         }
         found.into_values().for_each(|drop_in| file.merge(drop_in));

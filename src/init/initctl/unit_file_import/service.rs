@@ -69,7 +69,9 @@ pub fn convert(file: &UnitFile, timers: &[UnitFile], names: &[String]) -> String
     let mut variables = directories(file, unit);
     let pid_file = file.take("PIDFile").map(|path| file.expand(path));
     let pid_file = pid_file.map(|path| if path.starts_with('/') { path } else { format!("/run/{path}") });
-    variables.extend(pid_file.clone().map(|path| ("PIDFILE".to_owned(), path)));
+    if let Some(path) = &pid_file {
+        variables.insert("PIDFILE".to_owned(), path.clone());
+    }
 
     let commands = Commands::read(file, kind == "oneshot", variables, unit);
     let is_job = !timers.is_empty();
@@ -77,15 +79,16 @@ pub fn convert(file: &UnitFile, timers: &[UnitFile], names: &[String]) -> String
     let (before, after) = commands.convert(file, is_job, &guard, unit);
 
     readiness(file, kind, pid_file, &commands, unit);
-    dependencies::convert(file, names, before.last().map(|last| last.name.clone()).into_iter().collect(), unit);
+    let needs: Vec<String> = before.last().map(|last| last.name.clone()).into_iter().collect();
+    dependencies::convert(file, names, needs, unit);
     [file].into_iter().chain(timers).for_each(|file| dependencies::name_the_rest(file, unit));
 
     // A condition, or a missing schedule, also applies to the oneshots that have the service's other commands.
-    let others = |mut other: Draft| {
+    let oneshot_text = |mut other: Draft| {
         other.inherit(unit, &["when", "enabled"]);
         other.text()
     };
-    let texts = before.into_iter().map(others).chain([unit.text()]).chain(after.into_iter().map(others));
+    let texts = before.into_iter().map(oneshot_text).chain([unit.text()]).chain(after.into_iter().map(oneshot_text));
     texts.collect::<Vec<_>>().join("\n")
 }
 
@@ -311,7 +314,9 @@ fn directories(file: &UnitFile, unit: &mut Draft) -> Variables {
                 unit.leave_out(&format!("{key}={}", name.text));
             }
         }
-        variables.extend((!paths.is_empty()).then(|| (variable.to_owned(), paths.join(":"))));
+        if !paths.is_empty() {
+            variables.insert(variable.to_owned(), paths.join(":"));
+        }
     }
 
     if variables.contains_key("RUNTIME_DIRECTORY") && !file.take("RuntimeDirectoryPreserve").is_some_and(is_true) {

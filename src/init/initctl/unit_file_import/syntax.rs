@@ -161,10 +161,12 @@ impl UnitFile {
     }
 
     fn specifier(&self, letter: char) -> Option<String> {
-        let (prefix, instance) = self.stem().split_once('@').map_or((self.stem(), Some("")), |(prefix, instance)| {
+        let (prefix, instance) = match self.stem().split_once('@') {
+            None => (self.stem(), Some("")),
             // A template has no instance yet.
-            (prefix, Some(instance).filter(|instance| !instance.is_empty()))
-        });
+            Some((prefix, "")) => (prefix, None),
+            Some((prefix, instance)) => (prefix, Some(instance)),
+        };
         let unescaped = |name: &str| unescape(&name.replace('-', "/"));
         match letter {
             'n' => instance.map(|_| self.file_name.clone()),
@@ -258,18 +260,32 @@ fn escape(rest: &[u8]) -> Option<(Vec<u8>, usize)> {
         let digits = str::from_utf8(rest.get(from..to)?).ok()?;
         u32::from_str_radix(digits, radix).ok().filter(|value| *value != 0 && !digits.starts_with('+'))
     };
-    let byte = |from, radix| Some((vec![u8::try_from(number(from, 3, radix)?).ok()?], 3));
-    let letter = |to| Some((char::from_u32(number(1, to, 16)?)?.to_string().into_bytes(), to));
-    match rest.first()? {
-        b'x' => byte(1, 16),
-        b'0'..=b'7' => byte(0, 8),
-        b'u' => letter(5),
-        b'U' => letter(9),
-        name => {
-            let index = b"abfnrtvs\\\"'".iter().position(|known| known == name)?;
-            Some((vec![*b"\x07\x08\x0c\n\r\t\x0b \\\"'".get(index)?], 1))
-        }
-    }
+    let byte = |from: usize, radix: u32| {
+        let value = u8::try_from(number(from, 3, radix)?).ok()?;
+        Some((vec![value], 3))
+    };
+    let code_point = |length: usize| {
+        let letter = char::from_u32(number(1, length, 16)?)?;
+        Some((letter.to_string().into_bytes(), length))
+    };
+
+    let meant = match *rest.first()? {
+        b'x' => return byte(1, 16),
+        b'0'..=b'7' => return byte(0, 8),
+        b'u' => return code_point("uHHHH".len()),
+        b'U' => return code_point("UHHHHHHHH".len()),
+        b'a' => 0x07,
+        b'b' => 0x08,
+        b'f' => 0x0c,
+        b'n' => b'\n',
+        b'r' => b'\r',
+        b't' => b'\t',
+        b'v' => 0x0b,
+        b's' => b' ',
+        same @ (b'\\' | b'"' | b'\'') => same,
+        _ => return None,
+    };
+    Some((vec![meant], 1))
 }
 
 /// Resolves the escapes in a part of a unit's name.

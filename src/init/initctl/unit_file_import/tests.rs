@@ -42,7 +42,7 @@ fn files_of_one_name_give_one_unit() {
 }
 
 #[test]
-fn a_unit_file_as_packages_have_them() {
+fn a_packaged_ssh_service_is_converted_with_its_notes() {
     let text = "[Unit]\nDescription=Secure shell\nAfter=network.target auditd.service\n\
                 ConditionPathExists=!/etc/ssh/off\n\n[Service]\nEnvironmentFile=-/etc/default/ssh\n\
                 ExecStartPre=/usr/sbin/sshd -t\nExecStart=/usr/sbin/sshd -D $OPTS\nExecReload=/bin/kill -HUP $MAINPID\n\
@@ -351,7 +351,7 @@ fn a_job_tests_its_conditions_at_each_run() {
 }
 
 #[test]
-fn a_wanted_unit_is_not_called_left_out() {
+fn a_service_in_wants_and_after_is_converted_without_a_note() {
     let web = "[Unit]\nWants=db.service a.target\nAfter=db.service\nAfter=\n[Service]\nExecStart=/a";
     let (text, _) = convert(&[("web.service", web), ("db.service", "[Service]\nExecStart=/a")]);
     assert!(text.contains("for it: Wants=a.target\n[unit.web]\nwants = [\"db\"]\n"), "{text}");

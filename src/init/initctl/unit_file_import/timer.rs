@@ -53,7 +53,9 @@ pub fn convert(timers: &[UnitFile], unit: &mut Draft) {
                 _ => None,
             };
 
-            if unit.has("schedule") || !schedule.is_some_and(|schedule| unit.try_set("schedule", literal(&schedule))) {
+            let is_converted =
+                !unit.has("schedule") && schedule.is_some_and(|schedule| unit.try_set("schedule", literal(&schedule)));
+            if !is_converted {
                 unit.leave_out(&format!("{}={}", time.key, time.value));
             } else if time.key != "OnCalendar" {
                 unit.note(format!("{}: the runs follow the clock, not the run before", time.key));
@@ -76,8 +78,9 @@ pub fn convert(timers: &[UnitFile], unit: &mut Draft) {
 /// Splits the time zone off a calendar event. Only the weekdays and the shorthands, which come first, begin with a
 /// letter, too.
 fn split_zone(event: &str) -> (&str, Option<&str>) {
-    let parts = event.rsplit_once(' ').filter(|(_, zone)| zone.starts_with(|letter: char| letter.is_ascii_uppercase()));
-    parts.filter(|(rest, _)| !rest.ends_with(',')).map_or((event, None), |(rest, zone)| (rest.trim_end(), Some(zone)))
+    let Some((rest, last_word)) = event.rsplit_once(' ') else { return (event, None) };
+    let is_zone = last_word.starts_with(|letter: char| letter.is_ascii_uppercase()) && !rest.ends_with(',');
+    if is_zone { (rest.trim_end(), Some(last_word)) } else { (event, None) }
 }
 
 /// The five fields of a crontab for a calendar event. `None` for seconds, years and the last days of a month.
@@ -87,8 +90,10 @@ fn crontab(event: &str) -> Option<String> {
         return Some((*fields).to_owned());
     }
     let mut words = event.split_whitespace().peekable();
-    let weekdays =
-        words.next_if(|word| word.starts_with(char::is_alphabetic)).map_or(Some("*".to_owned()), weekdays)?;
+    let weekdays = match words.next_if(|word| word.starts_with(char::is_alphabetic)) {
+        Some(word) => weekday_field(word)?,
+        None => "*".to_owned(),
+    };
     let date: Vec<&str> = words.next_if(|word| word.contains('-')).unwrap_or("*-*").split('-').collect();
     let time: Vec<&str> = words.next().unwrap_or("0:0").split(':').collect();
     let (["*", month, day] | [month, day]) = date.as_slice() else { return None };
@@ -122,7 +127,7 @@ fn field(text: &str, max: u8) -> Option<String> {
 }
 
 /// Converts a list such as `Mon..Wed,Sunday`. Sunday is 7.
-fn weekdays(text: &str) -> Option<String> {
+fn weekday_field(text: &str) -> Option<String> {
     let day = |name: &str| WEEKDAYS.iter().position(|day| *day == name || day.get(..3) == Some(name)).map(|at| at + 1);
     let item = |item: &str| match item.split_once("..").or_else(|| item.split_once('-')) {
         Some((first, last)) => Some(format!("{}-{}", day(first)?, day(last)?)),

@@ -44,7 +44,10 @@ pub fn exit_statuses(values: &[&str], defaults: &[&str]) -> Option<String> {
     let one = |word: &str| exit_code(word).map(|code| code.to_string()).or_else(|| one_signal(word));
     let mut all = Vec::new();
     for word in values.iter().flat_map(|value| value.split_whitespace()).chain(defaults.iter().copied()) {
-        all.extend(Some(one(word)?).filter(|status| !all.contains(status)));
+        let status = one(word)?;
+        if !all.contains(&status) {
+            all.push(status);
+        }
     }
     Some(format!("[{}]", all.join(", ")))
 }

@@ -121,7 +121,8 @@ impl Cgroups {
 
         // One warning is enough. For a supervisord.conf nothing is logged, because it cannot ask for anything that
         // needs cgroups.
-        if self.warn(table) || is_unmarked || table.units.iter().any(|unit| unit.supervisor.is_some()) {
+        let has_warned = self.warn(table);
+        if has_warned || is_unmarked || table.units.iter().any(|unit| unit.supervisor.is_some()) {
             return;
         }
 
@@ -340,20 +341,21 @@ fn has_enabled_controllers(directory: &Path) -> bool {
 /// Returns a cgroup for the unit's next main process: the unit's own if it accepts processes, otherwise a `main-N`
 /// below it. `all_killed`: all processes in the unit's cgroup were killed.
 fn choose_cgroup(directory: &Path, all_killed: bool) -> PathBuf {
-    // Whether `target` accepts processes. If it has none, its controllers for child cgroups are disabled first.
-    let accepts_processes = |target: &Path, all_killed: bool| {
+    // Disables the controllers for the child cgroups of `target`, if its processes are gone or killed. Returns whether
+    // it accepts processes now.
+    let make_enterable = |target: &Path, all_killed: bool| {
         if has_enabled_controllers(target) && (all_killed || !is_populated(target)) {
             disable_controllers(target);
         }
         !has_enabled_controllers(target)
     };
 
-    let target = if accepts_processes(directory, all_killed) {
+    let target = if make_enterable(directory, all_killed) {
         directory.to_owned()
     } else {
         // Processes that still run in the child cgroups keep their limits.
         let mut candidates = (1..=MAX_MAIN_CGROUPS).map(|number| directory.join(format!("main-{number}")));
-        candidates.find(|target| accepts_processes(target, false)).unwrap_or_else(|| directory.to_owned())
+        candidates.find(|target| make_enterable(target, false)).unwrap_or_else(|| directory.to_owned())
     };
 
     // A process created in a frozen cgroup never reaches its exec.

@@ -84,11 +84,13 @@ fn prepare_tree(root: &Path, read_only: bool) -> Result<Delegation, Reason> {
     }
 
     let init = root.join(INIT_SCOPE);
-    match fs::create_dir(&init) {
-        Err(error) if error.kind() != ErrorKind::AlreadyExists => return Err(Reason::NotDelegated(errno_of(&error))),
-        Ok(()) | Err(_) => {}
+    if let Err(error) = fs::create_dir(&init)
+        && error.kind() != ErrorKind::AlreadyExists
+    {
+        return Err(Reason::NotDelegated(errno_of(&error)));
     }
 
+    // The pid 0 stands for this process.
     write_control(&init.join("cgroup.procs"), "0").map_err(|error| Reason::NotDelegated(errno_of(&error)))?;
     let refused = enable_controllers(root, &init);
     Ok(Delegation::Done { root: root.to_owned(), refused })

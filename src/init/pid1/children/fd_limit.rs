@@ -51,5 +51,5 @@ pub fn cause(errno: Errno, units: usize) -> String {
 /// keeps the present limit of PID 1. `logd`, the unit with `last`, keeps it, because it needs as many descriptors as
 /// PID 1.
 pub fn limit(unit: &Unit) -> Option<(u64, u64)> {
-    own_limits::inherited().filter(|_| !unit.last)
+    if unit.last { None } else { own_limits::inherited() }
 }

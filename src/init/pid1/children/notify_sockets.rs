@@ -113,8 +113,11 @@ impl NotifySockets {
     /// again.
     fn restore_one(&mut self, unit: UnitId, directory: Option<&Path>) -> bool {
         let Some(unit_socket) = self.all.iter_mut().find(|unit_socket| unit_socket.unit == unit) else { return false };
-        let name = unit_socket.path.file_name().filter(|_| unit_socket.path.is_absolute());
-        let Some(name) = name else { return false };
+        // A socket with an abstract name has no file.
+        if !unit_socket.path.is_absolute() {
+            return false;
+        }
+        let Some(name) = unit_socket.path.file_name() else { return false };
         let path = directory.map_or_else(|| unit_socket.path.clone(), |directory| directory.join(name));
         if unit_socket.path == path && path.exists() {
             return false;
@@ -234,7 +237,10 @@ impl NotifySockets {
             unit_socket.stuck = false;
             return Ok(());
         }
-        Err(!std::mem::replace(&mut unit_socket.stuck, true))
+
+        let is_first_failure = !unit_socket.stuck;
+        unit_socket.stuck = true;
+        Err(is_first_failure)
     }
 
     /// Allows reading again from the sockets whose datagram was read by another process. `ready` tells whether a
@@ -322,7 +328,9 @@ impl Node {
             for notice in notices {
                 if let Notice::MainPid { pid, group } = notice {
                     *group = self.track(*unit, pid.0).map(Pid);
-                    new_main_pids.extend(group.map(|_| (*unit, *pid)));
+                    if group.is_some() {
+                        new_main_pids.push((*unit, *pid));
+                    }
                 }
             }
         }
