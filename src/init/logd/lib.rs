@@ -138,15 +138,7 @@ pub fn run(arguments: impl Iterator<Item = OsString>) -> ExitCode {
         }
     }
 
-    if let Some(value) = std::env::var_os(output::VARIABLE)
-        && !value.is_empty()
-        && output().is_none()
-    {
-        messages.push(format!(
-            "warning: unable to use {}={value:?}: it is none of stdout, stderr and json; it is ignored",
-            output::VARIABLE
-        ));
-    }
+    check_output_variable(&mut messages);
 
     let open_writer = || StdoutWriter::open(Layout::new(sources, has_syslog_unit, output()), options.reader);
     let mut writer = match options.stdout.then(open_writer).transpose() {
@@ -195,6 +187,19 @@ pub fn run(arguments: impl Iterator<Item = OsString>) -> ExitCode {
 
     logd.run();
     ExitCode::SUCCESS
+}
+
+/// Adds a warning to `messages` if [`output::VARIABLE`] has an invalid value.
+fn check_output_variable(messages: &mut Vec<String>) {
+    if let Some(value) = std::env::var_os(output::VARIABLE)
+        && !value.is_empty()
+        && output().is_none()
+    {
+        messages.push(format!(
+            "warning: unable to use {}={value:?}: it is none of stdout, stderr and json; it is ignored",
+            output::VARIABLE
+        ));
+    }
 }
 
 /// The signal by which another logd takes over the pipes: this one reads no more, shows what it has read, and exits.
