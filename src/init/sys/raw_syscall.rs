@@ -9,24 +9,28 @@ use std::sync::atomic::{AtomicU8, Ordering};
 /// Whether a new process may share our memory. Before Linux 5.16, a core dump kills every process that shares its
 /// memory, and so PID 1 as well (kernel commit 0258b5fd7c71).
 pub(super) fn can_share_memory() -> bool {
-    /// 0: not known yet; 1: no; 2: yes.
-    static CAN_SHARE: AtomicU8 = AtomicU8::new(0);
-    if CAN_SHARE.load(Ordering::Relaxed) == 0 {
+    const UNKNOWN: u8 = 0;
+    const NO: u8 = 1;
+    const YES: u8 = 2;
+    static CAN_SHARE: AtomicU8 = AtomicU8::new(UNKNOWN);
+
+    if CAN_SHARE.load(Ordering::Relaxed) == UNKNOWN {
         // SAFETY: all-zero is a valid utsname. Its strings end with a NUL, also after the kernel has written to it.
         let spares_sharers = unsafe {
             let mut names: libc::utsname = std::mem::zeroed();
             libc::uname(&raw mut names);
             core_dump_spares_sharers(CStr::from_ptr(names.release.as_ptr()).to_bytes())
         };
-        CAN_SHARE.store(1 + u8::from(cfg!(target_arch = "x86_64") && spares_sharers), Ordering::Relaxed);
+        let can_share = cfg!(target_arch = "x86_64") && spares_sharers;
+        CAN_SHARE.store(if can_share { YES } else { NO }, Ordering::Relaxed);
     }
-    CAN_SHARE.load(Ordering::Relaxed) == 2
+    CAN_SHARE.load(Ordering::Relaxed) == YES
 }
 
 /// Whether a core dump kills only one process under the kernel `release`.
 fn core_dump_spares_sharers(release: &[u8]) -> bool {
-    let digit = |number: u32, byte: &u8| number.saturating_mul(10).saturating_add(u32::from(byte - b'0'));
-    let mut numbers = release.split(|byte| !byte.is_ascii_digit()).map(|digits| digits.iter().fold(0, digit));
+    let append_digit = |number: u32, byte: &u8| number.saturating_mul(10).saturating_add(u32::from(byte - b'0'));
+    let mut numbers = release.split(|byte| !byte.is_ascii_digit()).map(|digits| digits.iter().fold(0, append_digit));
     (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0)) >= (5, 16)
 }
 
@@ -136,7 +140,7 @@ mod tests {
     use super::core_dump_spares_sharers;
 
     #[test]
-    fn memory_is_shared_where_a_core_dump_is_of_one_process() {
+    fn a_core_dump_spares_sharers_since_linux_5_16() {
         for (release, expected) in [
             ("5.15.0-91-generic", false),
             ("5.16.0", true),

@@ -37,21 +37,21 @@ pub fn refuse(call: libc::c_long, errno: Errno) -> Result<(), Errno> {
     let program = libc::sock_fprog { len: instructions.len() as u16, filter: instructions.as_mut_ptr() };
 
     // SAFETY: the kernel copies the program and its steps, which exist for longer than the call.
-    let set = || unsafe {
+    let install_filter = || unsafe {
         check(libc::prctl(libc::PR_SET_SECCOMP, libc::SECCOMP_MODE_FILTER, &raw const program, 0, 0).into())
     };
 
-    let set = match set() {
+    let installed = match install_filter() {
         // Without CAP_SYS_ADMIN, the kernel requires that no exec grants more rights: a refused call could make a
         // privileged program do harm.
         Err(Errno::EACCES) => {
             // SAFETY: plain numbers.
             check(unsafe { libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) }.into())?;
-            set()
+            install_filter()
         }
-        set => set,
+        other => other,
     };
-    set.map(drop)
+    installed.map(drop)
 }
 
 #[cfg(test)]

@@ -238,10 +238,10 @@ impl Signals {
         };
 
         let relayed = received.signal == RELAY_SIGNAL && received.pid == crate::process::own_pid();
-        Some(match received.value.filter(|signal| relayed && FAULTS.has(*signal)) {
-            Some(signal) => Received { signal, value: None, ..received },
-            None => received,
-        })
+        match received.value {
+            Some(fault) if relayed && FAULTS.has(fault) => Some(Received { signal: fault, value: None, ..received }),
+            _ => Some(received),
+        }
     }
 }
 

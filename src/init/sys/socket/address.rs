@@ -31,7 +31,8 @@ pub fn transient() -> Vec<IpAddr> {
         // The columns are the address, the interface's index, the prefix length, the scope and the flags.
         let mut columns = line.split_whitespace();
         let address = Ipv6Addr::from_bits(u128::from_str_radix(columns.next()?, 16).ok()?);
-        (u32::from_str_radix(columns.nth(3)?, 16).ok()? & FLAGS != 0).then_some(address.into())
+        let flags = u32::from_str_radix(columns.nth(3)?, 16).ok()?;
+        if flags & FLAGS == 0 { None } else { Some(IpAddr::V6(address)) }
     };
     std::fs::read_to_string("/proc/thread-self/net/if_inet6").unwrap_or_default().lines().filter_map(parse).collect()
 }
@@ -47,7 +48,10 @@ pub fn of_peer(peer: &SockaddrStorage) -> Option<SocketAddr> {
         return Some(SocketAddr::from(*peer));
     }
     let peer = *peer.as_sockaddr_in6()?;
-    Some(peer.ip().to_ipv4_mapped().map_or(peer.into(), |ip| (ip, peer.port()).into()))
+    match peer.ip().to_ipv4_mapped() {
+        Some(ipv4) => Some((ipv4, peer.port()).into()),
+        None => Some(peer.into()),
+    }
 }
 
 /// The source address of packets to `target`, a stable one if possible. Sends nothing.

@@ -71,10 +71,11 @@ fn is_free() -> bool {
 /// Whether this is a container that has the `/dev` of its host (a devtmpfs). If `/proc` is mounted but the mounts
 /// cannot be read, the host's `/dev` is assumed.
 fn has_host_dev() -> bool {
-    let is_devtmpfs = |text: String| {
-        mounts::lines(&text).rfind(|line| line.point == "/dev").is_some_and(|line| line.fstype() == Some("devtmpfs"))
+    let may_be_devtmpfs = match kernel_files::read_text("/proc/self/mountinfo") {
+        Some(text) => mounts::lines(&text)
+            .rfind(|line| line.point == "/dev")
+            .is_some_and(|line| line.fstype() == Some("devtmpfs")),
+        None => fs::symlink_metadata("/proc/self").is_ok(),
     };
-    let has_no_proc = || fs::symlink_metadata("/proc/self").is_err();
-    kernel_files::read_text("/proc/self/mountinfo").map_or_else(|| !has_no_proc(), is_devtmpfs)
-        && !process::is_in_initial_namespace("self").unwrap_or(false)
+    may_be_devtmpfs && !process::is_in_initial_namespace("self").unwrap_or(false)
 }

@@ -92,7 +92,7 @@ mod tests {
     use crate::Errno;
 
     #[test]
-    fn descriptors_that_come_along_never_are_ours() {
+    fn a_datagram_with_descriptors_stays_until_a_child_discards_it() {
         let (ours, theirs) = UnixDatagram::pair().expect("a pair");
         let socket = NotifySocket::with_credentials(ours).expect("a socket");
         let pid = i32::try_from(std::process::id()).expect("a pid");

@@ -27,14 +27,14 @@ const MAX_PEERS: usize = 4096;
 /// The addresses of this host to which its peers send.
 #[derive(Debug, Default)]
 pub struct ReplySources {
-    peers: BTreeMap<SocketAddr, Asked>,
+    peers: BTreeMap<SocketAddr, LocalAddress>,
     /// When the silent peers were last removed.
     pruned: Option<Instant>,
 }
 
 /// The address of this host to which one peer sends.
 #[derive(Debug)]
-struct Asked {
+struct LocalAddress {
     address: IpAddr,
     /// Whether the route to the peer has this source. The choice then stays with the kernel, which follows a new uplink.
     is_routed: bool,
@@ -55,7 +55,7 @@ impl ReplySources {
             None if is_full => {}
             Some(_) | None => {
                 let is_routed = source(peer) == Some(address);
-                self.peers.insert(peer, Asked { address, is_routed, looked_up: now, heard: now });
+                self.peers.insert(peer, LocalAddress { address, is_routed, looked_up: now, heard: now });
             }
         }
     }
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_source_gives_way_to_that_of_the_route() {
+    fn a_source_that_the_host_lacks_falls_back_to_that_of_the_route() {
         let socket = UdpSocket::bind((loopback(1), 0)).unwrap();
         socket.set_read_timeout(Some(MAX_SILENCE)).unwrap();
         for (from, seen) in [(loopback(2), loopback(2)), ([198, 51, 100, 77].into(), loopback(1))] {

@@ -35,13 +35,12 @@ const VERSION_3: u32 = 0x2008_0522;
 
 /// Leaves the process only the capabilities `wanted`. Unless the user is `root`, makes it keep them over an exec.
 pub(crate) fn set_capabilities(wanted: u64, root: bool) -> Result<(), Errno> {
-    let half = |bits: u64| {
-        // The caller shifts the upper 32 bits down.
+    let low_half = |bits: u64| {
         let bits = u32::try_from(bits & 0xffff_ffff).unwrap_or(0);
         CapData { effective: bits, permitted: bits, inheritable: if root { 0 } else { bits } }
     };
     let header = CapHeader { version: VERSION_3, pid: 0 };
-    let data = [half(wanted), half(wanted >> 32)];
+    let data = [low_half(wanted), low_half(wanted >> 32)];
     // SAFETY: version 3 expects a header and two halves. capset reads both and writes neither.
     check(unsafe { libc::syscall(libc::SYS_capset, &raw const header, data.as_ptr()) })?;
     prctl(libc::PR_CAP_AMBIENT, libc::PR_CAP_AMBIENT_CLEAR_ALL.into(), 0)?;

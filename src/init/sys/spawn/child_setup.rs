@@ -149,9 +149,10 @@ impl PidText {
     /// Prepares `NAME=`. A name longer than 14 characters is cut, to leave space for the pid.
     fn new(name: &str) -> PidText {
         let mut text = [0; 26];
-        let letters = name.bytes().take(14).chain([b'=']);
-        let from = text.iter_mut().zip(letters).map(|(to, letter)| *to = letter).count();
-        PidText { text, from }
+        let name_length = name.len().min(14);
+        let letters = name.bytes().take(name_length).chain([b'=']);
+        text.iter_mut().zip(letters).for_each(|(to, letter)| *to = letter);
+        PidText { text, from: name_length + "=".len() }
     }
 
     /// Writes `pid`, which has at most 10 digits, after the name. Returns the variable as a C string, which is valid as
@@ -221,8 +222,9 @@ pub(crate) unsafe extern "C" fn child_main(child: *mut ChildSetup) -> ! {
 
         let own_process = call(libc::SYS_getpid, []) as i32;
         let attributes = attributes.map(|(attributes, scratch)| (&*attributes, &mut *scratch));
-        if let Some(cgroup) =
-            attributes.as_ref().and_then(|(attributes, _)| attributes.cgroup.as_ref()).filter(|_| !*is_in_cgroup)
+        if !*is_in_cgroup
+            && let Some((attributes, _)) = &attributes
+            && let Some(cgroup) = &attributes.cgroup
             && let Err(failure) = cgroup.enter()
         {
             exit_with_error(failure, *report, EXIT_CANNOT_EXECUTE);

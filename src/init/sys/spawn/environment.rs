@@ -21,6 +21,14 @@ pub struct Environment {
     buckets: &'static mut [u32],
 }
 
+/// The result of looking up a name.
+enum Lookup {
+    /// The index of the variable.
+    Found(usize),
+    /// A free bucket for the name; 0 if there is no hash table.
+    Missing(usize),
+}
+
 impl Environment {
     /// Creates the environment with space for `spare` more. `variables` must exist as long as the environment.
     pub(crate) fn new(variables: &[impl AsRef<CStr>], spare: usize) -> Environment {
@@ -55,8 +63,8 @@ impl Environment {
         self.buckets = buckets;
 
         for at in 0..self.used {
-            let name = self.variable(at).map(name).unwrap_or_default();
-            if let Ok(free) = self.find(name)
+            let variable_name = self.variable(at).map(name).unwrap_or_default();
+            if let Lookup::Missing(free) = self.find(variable_name)
                 && let Some(bucket) = self.buckets.get_mut(free)
             {
                 *bucket = u32::try_from(at + 1).unwrap_or(0);
@@ -70,8 +78,8 @@ impl Environment {
     /// `E2BIG` if there is no space.
     pub(crate) fn set(&mut self, assignment: &CStr) -> Result<(), Errno> {
         let (index, free) = match self.find(name(assignment)) {
-            Err(at) => (at, None),
-            Ok(free) => (self.used, Some(free)),
+            Lookup::Found(at) => (at, None),
+            Lookup::Missing(free) => (self.used, Some(free)),
         };
 
         // The last entry stays null, as exec requires.
@@ -91,17 +99,17 @@ impl Environment {
         Ok(())
     }
 
-    /// Returns the index of the variable `wanted` as `Err`, or a free bucket for it as `Ok`.
-    fn find(&self, wanted: &[u8]) -> Result<usize, usize> {
+    /// Looks up the variable with the name `wanted`.
+    fn find(&self, wanted: &[u8]) -> Lookup {
         let is_wanted = |at: &usize| self.variable(*at).is_some_and(|variable| name(variable) == wanted);
         let Some(bucket_mask) = self.buckets.len().checked_sub(1) else {
-            return (0..self.used).find(is_wanted).map_or(Ok(0), Err);
+            return (0..self.used).find(is_wanted).map_or(Lookup::Missing(0), Lookup::Found);
         };
         let mut bucket = hash(wanted) & bucket_mask;
         loop {
             match self.buckets.get(bucket).map(|at| *at as usize) {
-                None | Some(0) => return Ok(bucket),
-                Some(at) if is_wanted(&(at - 1)) => return Err(at - 1),
+                None | Some(0) => return Lookup::Missing(bucket),
+                Some(at) if is_wanted(&(at - 1)) => return Lookup::Found(at - 1),
                 Some(_) => bucket = (bucket + 1) & bucket_mask,
             }
         }

@@ -132,17 +132,15 @@ impl Scratch {
     /// # Errors
     /// `EINVAL` for a name that contains a zero byte.
     pub fn new(attributes: &ExecAttributes, environment: &[impl AsRef<CStr>]) -> Result<Scratch, Errno> {
-        let named = |id: &UserOrGroup| matches!(id, UserOrGroup::Name(_));
-        let user = attributes.user.as_ref().filter(|id| named(id));
-        let assignment = |name: &[u8], id: Option<&UserOrGroup>| match id {
+        let with_user_name = |prefix: &[u8]| match &attributes.user {
             Some(UserOrGroup::Name(user)) => {
-                CString::new([name, user.as_bytes()].concat()).map(Some).map_err(|_| Errno::EINVAL)
+                CString::new([prefix, user.as_bytes()].concat()).map(Some).map_err(|_| Errno::EINVAL)
             }
             _ => Ok(None),
         };
         Ok(Scratch {
             home: &mut [],
-            names: [assignment(b"USER=", user)?, assignment(b"LOGNAME=", user)?],
+            names: [with_user_name(b"USER=")?, with_user_name(b"LOGNAME=")?],
             // A user given by name adds three variables: HOME, USER and LOGNAME.
             environment: Environment::new(environment, 3 + attributes.secrets.len()),
         })
@@ -194,7 +192,7 @@ pub(crate) fn apply(
     let (user, group) = unsafe { (libc::geteuid(), libc::getegid()) };
     let user = ids.user.unwrap_or(user);
     let group = ids.group.unwrap_or(group);
-    if let Some(user) = ids.user.filter(|_| attributes.has_log_pipe) {
+    if attributes.has_log_pipe && ids.user.is_some() {
         log_pipe::allow_reopening(user);
     }
 
@@ -290,10 +288,12 @@ fn look_up(attributes: &ExecAttributes, scratch: &mut Scratch) -> Result<Ids, Fa
     };
     let is_name = |id: &UserOrGroup| matches!(id, UserOrGroup::Name(_));
     let member_name = name.filter(|_| attributes.groups == Groups::OfUser);
+    let has_group_names = attributes.group.iter().chain(listed).any(is_name);
     let mut text: &[u8] = &[];
-    if member_name.is_some() || attributes.group.iter().chain(listed).any(is_name) {
+    if member_name.is_some() || has_group_names {
         // Without `/etc/group`, a user has only its own group.
-        text = read_account_file(c"/etc/group", Stage::GroupFile, !attributes.group.iter().chain(listed).any(is_name))?;
+        let may_be_missing = !has_group_names;
+        text = read_account_file(c"/etc/group", Stage::GroupFile, may_be_missing)?;
     }
 
     let number = |id: &UserOrGroup| match id {

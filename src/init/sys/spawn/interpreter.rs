@@ -95,15 +95,16 @@ pub fn missing_interpreter(file: &CStr) -> Option<String> {
 
 /// Where an ELF file that begins with `header` has the path of its loader.
 fn loader_offset(header: &[u8]) -> Option<usize> {
+    const ELFCLASS64: u8 = 2;
     const PT_INTERP: u8 = 3;
 
-    // `first` is the size of the file header, after which the program headers begin. `size` is the size of one program
-    // header, and `field` the position of its `p_offset`.
-    let is_64_bit = header.strip_prefix(ELF_MAGIC)?.first() == Some(&2);
-    let (first, size, field) = if is_64_bit { (64, 56, 8) } else { (52, 32, 4) };
+    // The program headers follow the file header, and `p_offset_at` is the position of `p_offset` in each.
+    let is_64_bit = header.strip_prefix(ELF_MAGIC)?.first() == Some(&ELFCLASS64);
+    let (file_header_bytes, program_header_bytes, p_offset_at) = if is_64_bit { (64, 56, 8) } else { (52, 32, 4) };
 
-    let interp = header.get(first..)?.chunks_exact(size).find(|entry| entry.first() == Some(&PT_INTERP))?;
-    Some(u32::from_le_bytes(*interp.get(field..)?.first_chunk()?) as usize)
+    let mut program_headers = header.get(file_header_bytes..)?.chunks_exact(program_header_bytes);
+    let interp = program_headers.find(|entry| entry.first() == Some(&PT_INTERP))?;
+    Some(u32::from_le_bytes(*interp.get(p_offset_at..)?.first_chunk()?) as usize)
 }
 
 #[cfg(test)]

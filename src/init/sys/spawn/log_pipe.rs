@@ -56,7 +56,9 @@ pub(crate) fn allow_reopening(user: u32) {
     // SAFETY: all-zero is a valid stat for the kernel to write to. The group -1 leaves the group unchanged.
     unsafe {
         let mut found: libc::stat = std::mem::zeroed();
-        if libc::fstat(1, &raw mut found) == 0 && found.st_mode & (libc::S_IFMT | libc::S_IWOTH) == libc::S_IFIFO {
+        let is_pipe = libc::fstat(1, &raw mut found) == 0 && found.st_mode & libc::S_IFMT == libc::S_IFIFO;
+        let is_writable_for_all = found.st_mode & libc::S_IWOTH != 0;
+        if is_pipe && !is_writable_for_all {
             libc::fchown(1, user, libc::gid_t::MAX);
         }
     }

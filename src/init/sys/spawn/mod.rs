@@ -97,10 +97,11 @@ pub fn spawn(program: &Program, spawn_record: &SpawnRecord, pidfd: Option<&Atomi
     let directory = cgroup.and_then(|cgroup| cgroup.open());
     let stack = if raw_syscall::can_share_memory() && program.shares_memory { Stack::take() } else { None };
     // A process that has to enter its cgroup by itself needs a copy of the memory.
-    let stack = stack.filter(|_| directory.is_some() == cgroup.is_some());
+    let enters_cgroup_itself = cgroup.is_some() && directory.is_none();
+    let stack = stack.filter(|_| !enters_cgroup_itself);
     let table = stack.as_ref().and_then(|_| SharedFdTable::lend(program, &report));
 
-    let shared = match &stack {
+    let pid_in_shared_memory = match &stack {
         Some(stack) => clone_sharing_memory(
             program,
             stack,
@@ -113,7 +114,7 @@ pub fn spawn(program: &Program, spawn_record: &SpawnRecord, pidfd: Option<&Atomi
         None => None,
     };
 
-    let (pid, shared_with_child) = match shared.zip(stack) {
+    let (pid, shared_with_child) = match pid_in_shared_memory.zip(stack) {
         Some((pid, stack)) => {
             let descriptors = table.map_or_else(Vec::new, |table| table.copy.into_iter().chain([report]).collect());
             (pid, Some(SharedWithChild { memory: ManuallyDrop::new(stack), descriptors }))
@@ -148,7 +149,9 @@ pub fn exec_outcome(
             // The exec may have succeeded already. EOF on the pipe shows that, but comes only after our copy of the
             // write end is closed.
             Ok((REPORT_BYTES, Report::Unshared)) => {
-                shared_with_child.iter_mut().for_each(|shared_with_child| shared_with_child.close())
+                if let Some(shared) = &mut shared_with_child {
+                    shared.close();
+                }
             }
             Ok((REPORT_BYTES, Report::NotGranted(shortfall))) => reports.shortfalls.push(shortfall),
             Ok((REPORT_BYTES, Report::Failed(failure))) => {

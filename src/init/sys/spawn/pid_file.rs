@@ -51,13 +51,13 @@ pub fn read(path: &Path) -> Option<i32> {
 /// Whether `pid` is another process of the caller's unit, which a stop with `kill = "main"` has left. Such a process
 /// has the caller's cgroup and its mark.
 fn is_of_own_unit(pid: i32) -> bool {
-    let unit = |pid| Some((mark::of_process(pid)?, kernel_files::read_text(format!("/proc/{pid}/cgroup"))));
+    let marks_and_cgroup = |pid| Some((mark::of_process(pid)?, kernel_files::read_text(format!("/proc/{pid}/cgroup"))));
     // PID 1 may restart the unit before the parent of a killed main process has reaped it.
     let is_alive = ProcStat::parse(&kernel_files::process_stat(pid)).is_some_and(|stat| !stat.has_exited);
     // PID 1 has the mark itself while it creates a process.
     is_alive
         && ![process::own_pid(), process::parent()].contains(&pid)
-        && unit(pid).is_some_and(|theirs| Some(theirs) == unit(process::own_pid()))
+        && marks_and_cgroup(pid).is_some_and(|theirs| Some(theirs) == marks_and_cgroup(process::own_pid()))
 }
 
 /// Whether a process holds a lock on `file`: the daemon runs, perhaps in another container that shares the volume.
@@ -81,6 +81,9 @@ fn is_wrapped(pid: i32, program: i32) -> bool {
     let is_attached = unsafe { libc::getsid(pid) == libc::getsid(program) };
     is_attached && std::iter::successors(Some(program), newest_child).take(MAX_WRAPPERS).any(|child| child == pid)
 }
+
+/// The inode of a file, the seconds and nanoseconds of its last change, and its size.
+type FileVersion = [i64; 4];
 
 /// A program with a pid file.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -164,7 +167,7 @@ impl Daemon {
 
     /// Waits for the exit of `program`, and then until the file names a process. Does not wait for the exit of a
     /// program in the foreground. Returns the exit status for the parent.
-    fn wait(&self, program: i32, former: Option<[i64; 4]>) -> i32 {
+    fn wait(&self, program: i32, former: Option<FileVersion>) -> i32 {
         let mut exit_code = None;
         let mut attempts_left = MAX_READ_ATTEMPTS;
         let mut stop_requested = false;
@@ -184,7 +187,7 @@ impl Daemon {
             }
 
             let named_pid = self.new_process(former);
-            let report = || named_pid.is_some_and(|pid| self.report_main_pid(pid));
+            let try_to_report = || named_pid.is_some_and(|pid| self.report_main_pid(pid));
             // With `kill = "main"`, a script around the main process would get no stop signal.
             let is_in_foreground = |pid| pid == program || (self.kill != Kill::Main && is_wrapped(pid, program));
             let foreground_pid =
@@ -198,13 +201,13 @@ impl Daemon {
             previous_foreground_pid = foreground_pid;
 
             match exit_code {
-                None if equal_reads == FOREGROUND_READS && report() => {
+                None if equal_reads == FOREGROUND_READS && try_to_report() => {
                     self.outlive(program);
                     return 0;
                 }
                 None => pause = MAX_READ_INTERVAL.min(pause + pause / 8),
                 // The program has failed, or it has exited and PID 1 now knows its daemon.
-                Some(exit_code) if (exit_code != 0 && !stop_requested) || report() => return exit_code,
+                Some(exit_code) if (exit_code != 0 && !stop_requested) || try_to_report() => return exit_code,
                 Some(_) => attempts_left -= 1,
             }
 
@@ -249,7 +252,7 @@ impl Daemon {
 
     /// The process that the file names. `former` is the version of the file before the start, with the pid of an
     /// earlier process.
-    fn new_process(&self, former: Option<[i64; 4]>) -> Option<i32> {
+    fn new_process(&self, former: Option<FileVersion>) -> Option<i32> {
         read(&self.pid_file).filter(|pid| process::group(*pid).is_some() && self.file_version() != former)
     }
 
@@ -261,7 +264,7 @@ impl Daemon {
     }
 
     /// Identifies the present content of the file.
-    fn file_version(&self) -> Option<[i64; 4]> {
+    fn file_version(&self) -> Option<FileVersion> {
         let metadata = fs::metadata(&self.pid_file).ok()?;
         Some([metadata.ino().cast_signed(), metadata.mtime(), metadata.mtime_nsec(), metadata.size().cast_signed()])
     }

@@ -18,8 +18,12 @@ pub(crate) fn resource((resource, soft, hard): (u32, u64, u64), detail: u8) -> R
     let set = |hard: u64| own_limits::set(resource, soft.min(hard), hard);
     let Err(errno) = set(hard) else { return Ok(()) };
     let current_hard = own_limits::get(resource).map_or(hard, |(_, current_hard)| current_hard);
-    let granted = (current_hard < hard && set(current_hard).is_ok())
-        .then(|| current_hard + bisect(hard - current_hard, |more| set(current_hard + more).is_ok()));
+    let granted = if current_hard < hard && set(current_hard).is_ok() {
+        let granted_increase = bisect(hard - current_hard, |increase| set(current_hard + increase).is_ok());
+        Some(current_hard + granted_increase)
+    } else {
+        None
+    };
     Err(DeniedAttribute { stage: Stage::Rlimits, errno: errno as i32, detail, granted: granted.map(u64::cast_signed) })
 }
 
@@ -94,14 +98,14 @@ mod tests {
 
     #[test]
     fn the_nearest_granted_value_is_found() {
-        for current_hard in [0, 1, 2, 63, 64, 99] {
-            let mut last = 0;
+        for highest_accepted in [0, 1, 2, 63, 64, 99] {
+            let mut last_accepted = 0;
             let found = bisect(100, |distance| {
-                let accepts = distance <= current_hard;
-                last = if accepts { distance } else { last };
+                let accepts = distance <= highest_accepted;
+                last_accepted = if accepts { distance } else { last_accepted };
                 accepts
             });
-            assert_eq!((found, last), (current_hard, current_hard));
+            assert_eq!((found, last_accepted), (highest_accepted, highest_accepted));
         }
 
         assert_eq!((bisect(0, |_| true), bisect(1, |_| true), bisect(u64::MAX, |_| false)), (0, 0, 0));

@@ -78,7 +78,7 @@ impl PathWalk {
             let name = CStr::from_bytes_until_nul(text).map_err(|_| Errno::ENAMETOOLONG)?;
 
             let parent = stat(&at)?;
-            let is_protected = has_trusted_owner(&parent) && parent.st_mode & 0o022 == 0;
+            let is_protected = has_trusted_owner(&parent) && parent.st_mode & (libc::S_IWGRP | libc::S_IWOTH) == 0;
             // With this bit only the owner of a directory can replace it.
             let is_sticky = has_trusted_owner(&parent) && parent.st_mode & libc::S_ISVTX != 0;
             if !is_protected && !is_sticky {
@@ -117,7 +117,11 @@ impl PathWalk {
 
     /// Follows `link`, which is in the directory `at`. The directories in its target are checked, too.
     fn follow(&mut self, at: OwnedFd, link: &OwnedFd) -> Result<OwnedFd, Errno> {
-        self.links = self.links.checked_sub(1).filter(|_| !self.untrusted).ok_or(Errno::ELOOP)?;
+        if self.untrusted || self.links == 0 {
+            return Err(Errno::ELOOP);
+        }
+        self.links -= 1;
+
         let target = map_zeroed(MAX_PATH_BYTES)?;
         let to = target.as_mut_ptr();
         let capacity = target.len();
@@ -130,7 +134,8 @@ impl PathWalk {
 
     /// Uses the permissions of the unit's user from now on.
     fn drop_privileges(&mut self) {
-        if !std::mem::replace(&mut self.untrusted, true) {
+        if !self.untrusted {
+            self.untrusted = true;
             set_fs_identity(self.user, self.group, self.groups);
         }
     }
@@ -142,7 +147,7 @@ impl PathWalk {
             // Another user may have put the directory there, in order to read or replace the unit's files. Without a
             // common group, that user has to make it writable for all, or the unit could not use it. Any other
             // directory is taken for a volume.
-            let is_volume = has_trusted_owner(&status) || status.st_mode & 0o002 == 0;
+            let is_volume = has_trusted_owner(&status) || status.st_mode & libc::S_IWOTH == 0;
             return if is_volume { Ok(Some(Errno::EPERM)) } else { Err(Errno::EPERM) };
         }
         match self.change_owner_and_mode(at, &status, mode) {

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use crate::errno::check;
 use crate::raw_syscall::call;
+use crate::signal::SIGSET_BYTES;
 use crate::{Errno, SignalSet, descriptor};
 
 /// Why the work has no result.
@@ -74,7 +75,7 @@ struct Worker {
 
 /// Creates the process that does the work in `task`.
 unsafe fn spawn(task: *mut Option<Work>) -> Result<Worker, Errno> {
-    extern "C" fn perform(task: *mut libc::c_void) -> libc::c_int {
+    extern "C" fn worker_main(task: *mut libc::c_void) -> libc::c_int {
         // SAFETY: the caller of `spawn` does not use `task` meanwhile.
         if let Some(work) = unsafe { (*task.cast::<Option<Work>>()).take() } {
             work();
@@ -95,7 +96,7 @@ unsafe fn spawn(task: *mut Option<Work>) -> Result<Worker, Errno> {
             return Err(Errno::last());
         }
 
-        let cloned = check(libc::clone(perform, stack.byte_add(STACK_BYTES), libc::CLONE_VM, task.cast()).into());
+        let cloned = check(libc::clone(worker_main, stack.byte_add(STACK_BYTES), libc::CLONE_VM, task.cast()).into());
         if cloned.is_err() {
             libc::munmap(stack, STACK_BYTES);
         }
@@ -115,7 +116,7 @@ impl Worker {
         // SAFETY: the kernel structures exist for longer than the calls.
         let aborted = unsafe {
             let flags = (libc::SFD_CLOEXEC | libc::SFD_NONBLOCK) as usize;
-            let signals = call(libc::SYS_signalfd4, [usize::MAX, mask, 8, flags]) as i32;
+            let signals = call(libc::SYS_signalfd4, [usize::MAX, mask, SIGSET_BYTES, flags]) as i32;
             let [ended, signalled] = poll_pair([self.end.as_raw_fd(), signals], timeout);
             if signals >= 0 {
                 call(libc::SYS_close, [signals as usize]);
@@ -150,7 +151,7 @@ impl Worker {
 fn poll_pair(descriptors: [i32; 2], limit: Duration) -> [bool; 2] {
     let mut slots = descriptors.map(|fd| libc::pollfd { fd, events: libc::POLLIN, revents: 0 });
     let mut left = libc::timespec { tv_sec: limit.as_secs() as i64, tv_nsec: limit.subsec_nanos().into() };
-    let arguments = [(&raw mut slots).expose_provenance(), 2, (&raw mut left).expose_provenance(), 0, 8];
+    let arguments = [(&raw mut slots).expose_provenance(), 2, (&raw mut left).expose_provenance(), 0, SIGSET_BYTES];
     let wait = || loop {
         // SAFETY: the kernel writes to `slots`, and the remaining time to `left`.
         let result = unsafe { call(libc::SYS_ppoll, arguments) };

@@ -118,19 +118,18 @@ pub fn verdict(facts: &Facts) -> Verdict {
     let (Some(mountinfo), Some(own)) = (&facts.mountinfo, &facts.own) else { return without(Reason::Unknown) };
     let Some(mount) = mount(mountinfo) else { return without(Reason::NotMounted) };
     let read_only = mount.options.split(',').any(|option| option == "ro");
-    let own = own.lines().find_map(|line| line.strip_prefix("0::"));
-
-    match own {
-        _ if mount.root != "/" => without(Reason::HostTree),
-        Some("/") if facts.appliance || !facts.true_root => Verdict::Ours { read_only },
-        // This process moved itself into `init.scope` before it re-executed itself.
-        Some(path)
-            if path.strip_prefix('/') == Some(INIT_SCOPE) && !facts.shared && (facts.appliance || !facts.true_root) =>
-        {
-            Verdict::Ours { read_only }
-        }
-        _ => without(Reason::NoNamespace),
+    if mount.root != "/" {
+        return without(Reason::HostTree);
     }
+
+    let is_at_top = match own.lines().find_map(|line| line.strip_prefix("0::")) {
+        Some("/") => true,
+        // This process may have moved itself into `init.scope` before it re-executed itself.
+        Some(path) => path.strip_prefix('/') == Some(INIT_SCOPE) && !facts.shared,
+        None => false,
+    };
+    let is_hosts_root = facts.true_root && !facts.appliance;
+    if is_at_top && !is_hosts_root { Verdict::Ours { read_only } } else { without(Reason::NoNamespace) }
 }
 
 /// The processes of a cgroup.
@@ -196,7 +195,7 @@ mod tests {
     const WRITABLE: Verdict = Verdict::Ours { read_only: false };
 
     #[test]
-    fn ours() {
+    fn a_container_with_a_cgroup_namespace_owns_its_hierarchy() {
         assert_eq!(verdict(&facts(true, PRIVATE, "0::/\n")), WRITABLE);
         assert_eq!(verdict(&facts(true, PLAIN, "0::/\n")), Verdict::Ours { read_only: true });
         // LXC mounts the hierarchy under another source name. If version 1 is mounted elsewhere, /proc/self/cgroup has
@@ -208,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn a_machine() {
+    fn only_a_machine_owns_the_root_cgroup() {
         let mounted = "30 24 0:26 / /sys/fs/cgroup rw,nosuid,nodev,noexec,relatime - cgroup2 cgroup2 rw,nsdelegate\n";
         let machine = Facts { appliance: true, true_root: true, ..facts(true, mounted, "0::/\n") };
         assert_eq!(verdict(&machine), WRITABLE);
@@ -218,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn not_ours() {
+    fn an_unusable_hierarchy_is_refused_with_its_reason() {
         for (facts, reason) in [
             (facts(true, BOUND, "0::/\n"), Reason::HostTree),
             (facts(true, HOST, "0::/system.slice/docker-0123.scope\n"), Reason::HostTree),

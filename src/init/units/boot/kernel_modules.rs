@@ -13,12 +13,12 @@ pub struct ModuleSpec {
 
 /// Parses /etc/cluster-os/modules. Each line has a name or an absolute path, then parameters; `#` starts a comment.
 pub fn wanted(text: &str) -> Vec<ModuleSpec> {
-    let line = |line: &str| {
+    let parse_line = |line: &str| {
         let line = line.split('#').next().unwrap_or_default().trim();
         let (name, parameters) = line.split_once(char::is_whitespace).unwrap_or((line, ""));
         (!name.is_empty()).then(|| ModuleSpec { name: name.to_owned(), parameters: parameters.trim().to_owned() })
     };
-    text.lines().filter_map(line).collect()
+    text.lines().filter_map(parse_line).collect()
 }
 
 /// The index that depmod wrote for one kernel release.
@@ -128,7 +128,7 @@ kernel/b.ko: kernel/a.ko
     }
 
     #[test]
-    fn part_of_the_kernel_unknown_and_damaged() {
+    fn built_in_unknown_and_cyclic_modules_are_told_apart() {
         let index = Index::parse(DEP, "kernel/net/ipv6/ipv6.ko\nkernel/fs/overlay-fs.ko\n");
         assert_eq!(index.order("ipv6"), Some(Vec::new()));
         assert_eq!(index.order("overlay_fs"), Some(Vec::new()));

@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mount_hides_no_other() {
+    fn a_container_mounts_nothing_over_existing_mounts() {
         let facts = Facts { mounted: set(&["/", "/run/secrets"]), ..facts(false) };
         assert!(lines(&plan(&facts)).iter().all(|line| !line.contains(" /run ")));
     }

@@ -88,7 +88,10 @@ impl Shutdown {
 
     /// Enters the next step if the deadline has passed, and returns it.
     pub fn advance(&mut self, now: Time, limits: Limits) -> Option<Step> {
-        let next = Step::ALL.get(self.step as usize + 1).copied().filter(|_| now >= self.deadline)?;
+        if now < self.deadline {
+            return None;
+        }
+        let next = *Step::ALL.get(self.step as usize + 1)?;
         self.enter(next, now, limits);
         Some(next)
     }
@@ -152,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_that_cannot_be_killed_ends_no_shutdown_late() {
+    fn a_shutdown_goes_on_if_the_command_survives_sigkill() {
         let limits = limits(Some("20s"), None);
         assert_eq!(
             schedule(Shutdown::begin(at(0), limits, true), limits),

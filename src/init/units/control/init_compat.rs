@@ -149,36 +149,43 @@ impl CompatInit {
 
 /// The messages of tini.
 fn tini(own: i32, verbosity: usize, event: LogEvent<'_>) -> String {
+    const FATAL: usize = 0;
+    const WARN: usize = 1;
+    const INFO: usize = 2;
+    const DEBUG: usize = 3;
     const LEVELS: [&str; 4] = ["FATAL", "WARN ", "INFO ", "DEBUG"];
+
     let mut lines = String::new();
     let mut line = |level: usize, text: fmt::Arguments<'_>| {
-        if let Some(name) = LEVELS.get(level).filter(|_| level <= verbosity) {
+        if level <= verbosity
+            && let Some(name) = LEVELS.get(level)
+        {
             let _ = writeln!(lines, "[{name} tini ({own})] {text}");
         }
     };
 
     match event {
-        LogEvent::ExecFailed { command, cause } => line(0, format_args!("exec {command} failed: {cause}")),
+        LogEvent::ExecFailed { command, cause } => line(FATAL, format_args!("exec {command} failed: {cause}")),
         LogEvent::NoReaper => {
             line(
-                1,
+                WARN,
                 format_args!("Not PID 1 and no subreaper: zombie reaping won't work. Use -s or set TINI_SUBREAPER."),
             );
         }
-        LogEvent::Reaped(pid) => line(1, format_args!("Reaped zombie process with pid={pid}")),
+        LogEvent::Reaped(pid) => line(WARN, format_args!("Reaped zombie process with pid={pid}")),
         LogEvent::Spawned { command, pid } => {
-            line(2, format_args!("Spawned child process '{command}' with pid '{pid}'"))
+            line(INFO, format_args!("Spawned child process '{command}' with pid '{pid}'"))
         }
-        LogEvent::Received(Signal(libc::SIGCHLD)) => line(3, format_args!("Received SIGCHLD")),
-        LogEvent::Received(signal) => line(3, format_args!("Passing signal: '{}'", described(signal))),
+        LogEvent::Received(Signal(libc::SIGCHLD)) => line(DEBUG, format_args!("Received SIGCHLD")),
+        LogEvent::Received(signal) => line(DEBUG, format_args!("Passing signal: '{}'", described(signal))),
         LogEvent::Ended { pid, how, command } => {
-            line(3, format_args!("Reaped child with pid: '{pid}'"));
+            line(DEBUG, format_args!("Reaped child with pid: '{pid}'"));
             match how {
                 _ if !command => {}
-                ExitReason::Code(code) => line(2, format_args!("Main child exited normally (with status '{code}')")),
+                ExitReason::Code(code) => line(INFO, format_args!("Main child exited normally (with status '{code}')")),
                 how => {
                     let signal = described(signal(how));
-                    line(2, format_args!("Main child exited with signal (with signal '{signal}')"));
+                    line(INFO, format_args!("Main child exited with signal (with signal '{signal}')"));
                 }
             }
         }
@@ -292,7 +299,7 @@ mod tests {
     use base::signal::RTMIN;
 
     #[test]
-    fn they_are_known_by_their_names() {
+    fn an_init_is_recognized_by_the_name_of_the_program() {
         for (name, peer) in [
             ("tini", Some(CompatInit::Tini)),
             ("/sbin/docker-init", Some(CompatInit::Tini)),
@@ -324,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn they_say_what_scripts_look_for() {
+    fn messages_are_those_of_the_emulated_init() {
         let ended = ExitReason::Code(3);
         let killed = ExitReason::Signal { signal: Signal(libc::SIGTERM), core: false };
         let made = LogEvent::Spawned { command: "sh", pid: 7 };

@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn members() {
+    fn none_is_null_unless_the_member_is_optional() {
         let one = Pair { a: None, b: vec![-1, 2], c: None };
         assert_eq!(written(&one), "{\"a\":null,\"b\":[-1,2]}");
         let two = Pair { a: Some("x".into()), b: Vec::new(), c: Some(3) };

@@ -27,9 +27,12 @@ impl ExitReason {
 
     /// The inverse of [`ExitReason::notation`]. Any other text is [`ExitReason::Lost`].
     pub fn from_notation(text: &str) -> ExitReason {
-        let name = text.strip_suffix(CORE_DUMPED).unwrap_or(text);
-        let known = match name.split_once(' ') {
-            _ if text == OUT_OF_MEMORY => Some(ExitReason::OutOfMemory),
+        if text == OUT_OF_MEMORY {
+            return ExitReason::OutOfMemory;
+        }
+
+        let without_core = text.strip_suffix(CORE_DUMPED).unwrap_or(text);
+        let known = match without_core.split_once(' ') {
             Some(("exit", code)) => code.parse().ok().map(ExitReason::Code),
             Some(("signal", name)) => signal::parse(name)
                 .or_else(|| name.parse::<u8>().ok().map(|number| Signal(number.into())))

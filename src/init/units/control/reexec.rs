@@ -102,9 +102,9 @@ pub fn answer(result: Result<&str, &str>) -> String {
 /// is an empty entry.
 pub fn too_many_faults(faults: &[u64]) -> bool {
     let Some(newest) = faults.first() else { return false };
-    let recent =
-        faults.iter().filter(|at| **at > 0 && Time::from_nanos(*newest).since(Time::from_nanos(**at)) < FAULT_WINDOW);
-    recent.count() > MAX_FAULTS
+    let newest = Time::from_nanos(*newest);
+    let times = faults.iter().filter(|nanos| **nanos > 0).map(|nanos| Time::from_nanos(*nanos));
+    times.filter(|time| newest.since(*time) < FAULT_WINDOW).count() > MAX_FAULTS
 }
 
 #[cfg(test)]
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_yes_is_a_yes() {
+    fn a_trial_succeeds_only_with_a_yes_and_exit_status_0() {
         let trial = TrialRun::new(7, at(1));
         let kill = ExitReason::Signal { signal: base::signal::Signal(libc::SIGKILL), core: false };
 

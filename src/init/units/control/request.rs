@@ -19,6 +19,7 @@ const OPERATION_MASK: u32 = 0x3;
 const GENERATION_SHIFT: u32 = 18;
 const GENERATION_MASK: u32 = 0x3f;
 const CHECKSUM_SHIFT: u32 = 24;
+const CHECKSUM_MASK: u32 = 0xf;
 const LAYOUT_SHIFT: u32 = 28;
 
 /// Why a number is refused: there is none (the signal was sent by `kill`), or no `initctl` makes it.
@@ -49,9 +50,11 @@ pub fn number(request: Request, generation: u64) -> i32 {
 /// Why the number is refused.
 pub fn read(number: Option<i32>, generation: u64, units: usize) -> Result<Request, String> {
     let bits = number.ok_or(NOT_A_REQUEST)?.cast_unsigned();
-    let payload = bits & !(0xf << CHECKSUM_SHIFT);
+    let payload = bits & !(CHECKSUM_MASK << CHECKSUM_SHIFT);
+    if (bits >> CHECKSUM_SHIFT) & CHECKSUM_MASK != checksum(payload) {
+        return Err(NOT_A_REQUEST.to_owned());
+    }
     match bits >> LAYOUT_SHIFT {
-        _ if bits >> CHECKSUM_SHIFT & 0xf != checksum(payload) => return Err(NOT_A_REQUEST.to_owned()),
         LAYOUT => {}
         NEXT_LAYOUT => return Err(UNKNOWN_LAYOUT.to_owned()),
         _ => return Err(NOT_A_REQUEST.to_owned()),
@@ -94,7 +97,7 @@ mod tests {
     const ALL: usize = 1 << 16;
 
     #[test]
-    fn every_request_comes_back() {
+    fn every_request_is_decoded_as_it_was_encoded() {
         for unit in 0..=u16::MAX {
             for wish in OPERATIONS {
                 let request = Request { unit: UnitId(unit), wish };
@@ -155,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn of_all_other_numbers_nearly_none_is_taken() {
+    fn almost_all_arbitrary_numbers_are_refused() {
         // Tries every 251st number. 251 has no factor in common with the sizes of the fields, so each field takes
         // every value.
         let all = (0..=u32::MAX).step_by(251);

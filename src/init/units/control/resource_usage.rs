@@ -38,7 +38,7 @@ mod tests {
     use super::{entry, number};
 
     #[test]
-    fn what_a_kernel_writes() {
+    fn cgroup_files_are_parsed() {
         assert_eq!((number("12345\n"), number("max\n"), number("")), (Some(12_345), None, None));
         let events = "low 0\nhigh 0\nmax 38\noom 1\noom_kill 1\noom_group_kill 0\n";
         assert_eq!((entry(events, "oom"), entry(events, "oom_kill"), entry(events, "none")), (Some(1), Some(1), None));

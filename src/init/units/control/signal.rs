@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pause_only_ends() {
+    fn a_pause_ignores_all_but_shutdown_signals_and_sigchld() {
         for signal in (1..=31).chain(RTMIN..=RTMAX) {
             let meaning = meaning(signal, Mode::Pause);
             match signal {
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn the_same_in_both() {
+    fn other_signals_mean_the_same_in_a_container_and_on_a_machine() {
         for mode in [Mode::Container, Mode::Appliance] {
             assert_eq!(meaning(libc::SIGUSR1, mode), SignalAction::Status);
             assert_eq!(meaning(libc::SIGCHLD, mode), SignalAction::Child);
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn what_means_something_here_is_kept_from_units() {
+    fn never_forwarded_agrees_with_the_actions_of_pid_1() {
         for signal in (1..=31).chain(RTMIN..=RTMAX) {
             // KILL and STOP cannot be forwarded. A signal of a fault means a fault of PID 1 itself.
             let faults =
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn one_row_a_signal() {
+    fn no_signal_has_two_rows() {
         for (at, row) in SIGNAL_ACTIONS.iter().enumerate() {
             assert!(SIGNAL_ACTIONS.iter().skip(at + 1).all(|other| other.signal != row.signal), "{}", row.signal);
         }

@@ -353,7 +353,7 @@ impl UnitStatus {
     /// Converts the state of one unit to its form in the document.
     fn new(view: &UnitView<'_>, started: Time, now: Time, wall: u64) -> UnitStatus {
         let firsts = view.history.milestones();
-        let after = |first: Option<Time>| first.map(|first| micros(first.since(started)));
+        let micros_after_start = |first: Option<Time>| first.map(|first| micros(first.since(started)));
         UnitStatus {
             name: view.name.to_owned(),
             description: view.description.to_owned(),
@@ -364,7 +364,7 @@ impl UnitStatus {
             since: at(view.since, now, wall),
             until: view.until.map(|until| at(until, now, wall)),
             schedule: view.schedule.map(str::to_owned),
-            catch_up: view.schedule.filter(|_| view.catch_up).map(|_| true),
+            catch_up: (view.schedule.is_some() && view.catch_up).then_some(true),
             time_zone: view.schedule.and(view.time_zone).map(str::to_owned),
             gave_up: view.gave_up.then_some(true),
             blocked: view.blocked.then_some(true),
@@ -385,9 +385,9 @@ impl UnitStatus {
             needs: view.dependencies.needs().collect(),
             binds: view.dependencies.binds().map(str::to_owned).collect(),
             wants: view.dependencies.wants().map(str::to_owned).collect(),
-            first_waiting_us: after(firsts.waiting),
-            first_start_us: after(firsts.starting),
-            first_ready_us: after(firsts.ready),
+            first_waiting_us: micros_after_start(firsts.waiting),
+            first_start_us: micros_after_start(firsts.starting),
+            first_ready_us: micros_after_start(firsts.ready),
             usage: None,
             history: view.history.transitions().map(|one| HistoryEntry::new(one, now, wall)).collect(),
         }

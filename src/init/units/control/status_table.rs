@@ -107,7 +107,10 @@ impl Status {
         if let Some(until) = unit.until.filter(|until| *until > self.written && unit.state != UnitState::Backoff) {
             parts.push(format!("at most {} more", short(Duration::from_millis(until - self.written))));
         }
-        if let Some(last) = unit.last_exit.filter(|_| unit.restarts > 0 && unit.why.is_none()) {
+        if unit.restarts > 0
+            && unit.why.is_none()
+            && let Some(last) = unit.last_exit
+        {
             parts.push(format!("before: {}", last.notation()));
         }
         parts.join("; ")

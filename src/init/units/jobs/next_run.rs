@@ -37,13 +37,16 @@ impl Schedule {
 impl Times {
     /// Whether the job runs on the day that is `day` days after 1970-01-01.
     fn has_day(&self, day: i64) -> bool {
-        let Ok(since) = u64::try_from(day) else { return false };
-        let (_, month, of_month) = date(since);
+        let Ok(days_since_1970) = u64::try_from(day) else { return false };
+        let (_, month, day_of_month) = date(days_since_1970);
         // 1970-01-01 was a Thursday.
-        let of_month = self.days >> of_month & 1 == 1;
-        let of_week = self.weekdays >> ((since + 4) % 7) & 1 == 1;
-        let is_day = if self.either { of_month || of_week } else { of_month && of_week };
-        is_day && self.months >> month & 1 == 1
+        let weekday = (days_since_1970 + 4) % 7;
+
+        let contains = |set: u64, value: u64| (set >> value) & 1 == 1;
+        let is_listed_day = contains(self.days, day_of_month);
+        let is_listed_weekday = contains(self.weekdays, weekday);
+        let is_day = if self.either { is_listed_day || is_listed_weekday } else { is_listed_day && is_listed_weekday };
+        is_day && contains(self.months, month)
     }
 
     /// The first time on this day of the local time that is after `after`.
@@ -77,9 +80,10 @@ impl Times {
 
     /// The times of a day, as seconds after midnight.
     fn clock(&self) -> impl Iterator<Item = i64> {
-        let set = |set: u64, count: i64| (0..count).filter(move |value| set >> value & 1 == 1);
+        let values_of = |set: u64, count: i64| (0..count).filter(move |value| set >> value & 1 == 1);
         let minutes = self.minutes;
-        set(self.hours, 24).flat_map(move |hour| set(minutes, 60).map(move |minute| 3600 * hour + 60 * minute))
+        values_of(self.hours, 24)
+            .flat_map(move |hour| values_of(minutes, 60).map(move |minute| 3600 * hour + 60 * minute))
     }
 }
 

@@ -108,14 +108,14 @@ impl Schedule {
             return Err((cause, SYNTAX_HINT.to_owned()));
         };
 
-        let [minutes, hours, days, months, weekdays] = &FIELDS;
+        let [minute_field, hour_field, day_field, month_field, weekday_field] = &FIELDS;
         let is_wildcard = |word: &str| word.starts_with('*');
-        let weekdays = weekdays.read(weekday)?;
+        let weekdays = weekday_field.read(weekday)?;
         let times = Times {
-            minutes: minutes.read(minute)?,
-            hours: hours.read(hour)?,
-            days: days.read(day)?,
-            months: months.read(month)?,
+            minutes: minute_field.read(minute)?,
+            hours: hour_field.read(hour)?,
+            days: day_field.read(day)?,
+            months: month_field.read(month)?,
             // Bit 7 is Sunday, too, and is folded into bit 0.
             weekdays: (weekdays | weekdays >> 7) & 0x7f,
             either: !is_wildcard(day) && !is_wildcard(weekday),
@@ -141,16 +141,17 @@ impl Field {
     /// Parses one part of the list: `*`, `5`, `1-5`, each with or without a step `/2`.
     fn part(&self, part: &str) -> Result<u64, ParseError> {
         let (range, step) = part.split_once('/').map_or((part, None), |(range, step)| (range, Some(step)));
-        // Only the field of the weekdays has the maximum 7. There, `*` ends at 6, because 7 is Sunday again.
+        let is_weekday = self.max == 7;
+        // For weekdays `*` ends at 6, because 7 is Sunday again.
         let (first, last) = match range.split_once('-') {
-            _ if range == "*" => (self.min, if self.max == 7 { 6 } else { self.max }),
+            _ if range == "*" => (self.min, if is_weekday { 6 } else { self.max }),
             Some((first, last)) => (self.value(first)?, self.value(last)?),
             None if step.is_some() => (self.value(range)?, self.max),
             None => (self.value(range)?, self.value(range)?),
         };
 
         // Sunday ends a week as well as it begins one.
-        let last = if self.max == 7 && last == 0 && first > 0 { 7 } else { last };
+        let last = if is_weekday && last == 0 && first > 0 { 7 } else { last };
         if first > last {
             let remedy = format!("write it as two ranges, such as \"{first}-{},{}-{last}\"", self.max, self.min);
             return Err((format!("{range:?} ends before it begins"), remedy));

@@ -76,7 +76,8 @@ impl Jobs {
                     let kept = kept.get(&name).copied().filter(|_| catch_up);
                     // The caller may have been restarted during a run.
                     let unfinished = kept.filter(|_| run == Run::Running).map(|kept| (kept, ended_runs));
-                    (kept.unwrap_or(recent).max(started.unwrap_or(0).min(now)), 0, unfinished)
+                    let last_start = started.unwrap_or(0).min(now);
+                    (kept.unwrap_or(recent).max(last_start), 0, unfinished)
                 }
                 _ => (now, 0, None),
             };
@@ -97,15 +98,16 @@ impl Jobs {
 
     /// The names of the jobs that are to start now.
     pub fn due(&mut self, now: i64, offset: ZoneOffset<'_>) -> Vec<String> {
-        let is_due = |(name, job): (&String, &mut Job)| {
+        let mut names = Vec::new();
+        for (name, job) in &mut self.jobs {
             let zone = job.zone.clone();
-            let handled = job.handled;
-            job.is_due(now, &|at| offset(zone.as_deref(), at)).then(|| {
-                job.unfinished.get_or_insert((handled, job.ended_runs));
-                name.clone()
-            })
-        };
-        self.jobs.iter_mut().filter_map(is_due).collect()
+            let handled_before = job.handled;
+            if job.is_due(now, &|at| offset(zone.as_deref(), at)) {
+                job.unfinished.get_or_insert((handled_before, job.ended_runs));
+                names.push(name.clone());
+            }
+        }
+        names
     }
 
     /// The time of the next run of any job.
@@ -157,8 +159,9 @@ impl Job {
             return false;
         }
 
-        let is_due =
-            self.catch_up || was_due_within(MAX_DELAY_SECS) || has_fixed_times && was_due_within(CLOCK_CORRECTION_SECS);
+        let is_due = self.catch_up
+            || was_due_within(MAX_DELAY_SECS)
+            || (has_fixed_times && was_due_within(CLOCK_CORRECTION_SECS));
         self.handled = now;
         is_due
     }
@@ -287,10 +290,10 @@ mod tests {
         for (catch_up, kept) in [(true, kept), (false, BTreeMap::new())] {
             let mut jobs = Jobs::default();
             let known = JobSpec { name: "job".into(), schedule: "0 3 * * *".into(), catch_up, ..JobSpec::default() };
-            let minute = |minute: i64| run + (10 + minute) * MINUTE - if minute < 2 { 5 * HOUR } else { 0 };
+            let clock_at = |minute: i64| run + (10 + minute) * MINUTE - if minute < 2 { 5 * HOUR } else { 0 };
             let starts = (0..60).filter(|at| {
-                jobs.follow(vec![known.clone()], minute(*at), minute(*at) - at * MINUTE, &kept);
-                !jobs.due(minute(*at), &berlin).is_empty()
+                jobs.follow(vec![known.clone()], clock_at(*at), clock_at(*at) - at * MINUTE, &kept);
+                !jobs.due(clock_at(*at), &berlin).is_empty()
             });
             assert_eq!(starts.count(), 0, "{catch_up}");
         }

@@ -152,13 +152,14 @@ pub fn date(days: u64) -> (u64, u64, u64) {
     // This is Howard Hinnant's `civil_from_days`. 719,468 is the number of days from 0000-03-01 to 1970-01-01.
     let days = days + 719_468;
     let era = days / 146_097;
-    let day = days % 146_097;
-    let year = (day - day / 1460 + day / 36_524 - day / 146_096) / 365;
-    let day = day - (365 * year + year / 4 - year / 100);
-    let month = (5 * day + 2) / 153;
-    let day_of_month = day - (153 * month + 2) / 5 + 1;
-    let (month, carry) = if month < 10 { (month + 3, 0) } else { (month - 9, 1) };
-    (era * 400 + year + carry, month, day_of_month)
+    let day_of_era = days % 146_097;
+    let year_of_era = (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
+    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
+    let months_since_march = (5 * day_of_year + 2) / 153;
+    let day_of_month = day_of_year - (153 * months_since_march + 2) / 5 + 1;
+    let (month, carry) =
+        if months_since_march < 10 { (months_since_march + 3, 0) } else { (months_since_march - 9, 1) };
+    (era * 400 + year_of_era + carry, month, day_of_month)
 }
 
 /// The text that follows `time` in a line of a log file; the whole line if it does not begin with `time`.
@@ -180,7 +181,7 @@ mod tests {
         Line { text, goes_on: false }
     }
 
-    fn face(text: &[u8]) -> String {
+    fn shown_for_wg0(text: &[u8]) -> String {
         shown("wg0", 6, line(text))
     }
 
@@ -195,25 +196,25 @@ mod tests {
         for (byte, at) in (0..=u8::MAX).flat_map(|byte| (0..17).map(move |at| (byte, at))) {
             let mut text = *b" ~ ~ ~ ~~ ~ ~ ~ ~ ";
             text[at] = byte;
-            assert_eq!(face(&text).contains("\\x"), !matches!(byte, b' '..=b'~' | b'\t'), "{byte} at {at}");
+            assert_eq!(shown_for_wg0(&text).contains("\\x"), !matches!(byte, b' '..=b'~' | b'\t'), "{byte} at {at}");
         }
     }
 
     #[test]
     fn names_are_padded() {
-        assert_eq!(face(b"hello"), "wg0    | hello\n");
+        assert_eq!(shown_for_wg0(b"hello"), "wg0    | hello\n");
         assert_eq!(shown("gossip", 6, line(b"")), "gossip | \n");
     }
 
     #[test]
     fn a_service_cannot_drive_the_terminal() {
-        assert_eq!(face(b"a\tb"), "wg0    | a\tb\n");
-        assert_eq!(face(b"\x1b[2Jgone\x07\0\x7f"), "wg0    | \\x1b[2Jgone\\x07\\x00\\x7f\n");
-        assert_eq!(face(b"back\rover\r"), "wg0    | back\\x0dover\n");
+        assert_eq!(shown_for_wg0(b"a\tb"), "wg0    | a\tb\n");
+        assert_eq!(shown_for_wg0(b"\x1b[2Jgone\x07\0\x7f"), "wg0    | \\x1b[2Jgone\\x07\\x00\\x7f\n");
+        assert_eq!(shown_for_wg0(b"back\rover\r"), "wg0    | back\\x0dover\n");
         // The eight-bit form of ESC [, as a character and as a single byte.
-        assert_eq!(face("\u{9b}2J".as_bytes()), "wg0    | \\xc2\\x9b2J\n");
-        assert_eq!(face(b"\x9b2J"), "wg0    | \\x9b2J\n");
-        assert_eq!(face("größer 你好".as_bytes()), "wg0    | größer 你好\n");
+        assert_eq!(shown_for_wg0("\u{9b}2J".as_bytes()), "wg0    | \\xc2\\x9b2J\n");
+        assert_eq!(shown_for_wg0(b"\x9b2J"), "wg0    | \\x9b2J\n");
+        assert_eq!(shown_for_wg0("größer 你好".as_bytes()), "wg0    | größer 你好\n");
     }
 
     #[test]
@@ -237,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn a_piece_says_that_it_goes_on() {
+    fn a_partial_line_ends_with_a_backslash() {
         let piece = Line { text: b"xx", goes_on: true };
         assert_eq!(shown("a", 1, piece), "a | xx\\\n");
         let mut out = Vec::new();
@@ -258,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn the_output_of_a_unit_keeps_its_shape() {
+    fn removing_the_time_keeps_the_indentation() {
         let time = b"2026-01-01T00:00:00.000Z";
         for (line, text) in [
             ("2026-01-01T00:00:00.000Z     at main.rs:1", "    at main.rs:1"),

@@ -40,8 +40,10 @@ impl Output {
 /// programs wrote the line (`is_own`), its level becomes a member. Invalid UTF-8 becomes U+FFFD.
 pub fn format_json(time: &str, unit: &str, is_own: bool, line: Line<'_>, out: &mut Vec<u8>) {
     let text = String::from_utf8_lossy(line.text);
-    let (level, message) =
-        split_level(&text).filter(|_| is_own).map_or((None, &*text), |(level, message)| (Some(level), message));
+    let (level, message) = match split_level(&text) {
+        Some((level, message)) if is_own => (Some(level), message),
+        _ => (None, &*text),
+    };
 
     let mut separator = b'{';
     for (name, value) in [("time", Some(time)), ("unit", Some(unit)), ("level", level), ("message", Some(message))] {
@@ -56,9 +58,12 @@ pub fn format_json(time: &str, unit: &str, is_own: bool, line: Line<'_>, out: &m
 
 /// Splits `[PROGRAM: ]LEVEL: MESSAGE`, the format of [`logging`], into the level and the message.
 fn split_level(text: &str) -> Option<(&str, &str)> {
-    let has_level = |(word, _): &(&str, &str)| Level::iter().any(|level| logging::name(level) == *word);
-    let first = split_word(text)?;
-    Some(first).filter(has_level).or_else(|| split_word(first.1).filter(has_level))
+    let is_level = |word: &str| Level::iter().any(|level| logging::name(level) == word);
+    let (first_word, rest) = split_word(text)?;
+    if is_level(first_word) {
+        return Some((first_word, rest));
+    }
+    split_word(rest).filter(|(second_word, _)| is_level(second_word))
 }
 
 fn split_word(text: &str) -> Option<(&str, &str)> {

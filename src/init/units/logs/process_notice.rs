@@ -21,10 +21,10 @@ impl ProcessNotice<'_> {
 
     /// Parses a line without its newline; `None` if it is no notice.
     pub fn parse(line: &[u8]) -> Option<ProcessNotice<'_>> {
-        let with = |mark: &str, is_running| {
+        let parse_after = |mark: &str, is_running| {
             let unit = str::from_utf8(line.strip_prefix(mark.as_bytes())?).ok()?;
             Some(ProcessNotice { unit, is_running })
         };
-        with(STARTED, true).or_else(|| with(EXITED, false))
+        parse_after(STARTED, true).or_else(|| parse_after(EXITED, false))
     }
 }

@@ -45,7 +45,7 @@ fn without_priority(message: &[u8]) -> &[u8] {
 /// Removes the time of RFC 3164, such as `Dec 23 03:17:03 `.
 fn without_time(message: &[u8]) -> &[u8] {
     let shape = b"Aaa 99 99:99:99 ";
-    let fits = |(byte, shape): (&u8, &u8)| match shape {
+    let fits = |(byte, placeholder): (&u8, &u8)| match placeholder {
         b'A' => byte.is_ascii_uppercase(),
         b'a' => byte.is_ascii_lowercase(),
         // The day may be padded with a space.
@@ -74,7 +74,8 @@ fn rfc_5424(message: &[u8]) -> Option<(Vec<u8>, &[u8])> {
     let process = word()?;
     let _id = word()?;
     // The time must be absent (`-`), or look like RFC 3339. Otherwise this is plain text that begins with "1 ".
-    if time != b"-" && !(time.contains(&b'T') && time.first().is_some_and(u8::is_ascii_digit)) {
+    let is_valid_time = time == b"-" || (time.contains(&b'T') && time.first().is_some_and(u8::is_ascii_digit));
+    if !is_valid_time {
         return None;
     }
 
@@ -146,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_without_sense_are_one_line() {
+    fn arbitrary_bytes_give_at_most_one_line() {
         for length in 0..300 {
             let bytes: Vec<u8> = (0..length).map(|at: u32| (at * 89 % 256) as u8).collect();
             for start in [&b"<13>"[..], b"<13>1 ", b"<13>1 - - - - - [", b"<", b""] {

@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_number_is_never_root() {
+    fn a_line_with_an_invalid_id_is_ignored() {
         for bad in ["", "-1", "+1", "4294967295", "4294967296", "0x1", "1 ", "a"] {
             let text = format!("u:x:{bad}:7::/:\n");
             assert_eq!(user(text.as_bytes(), b"u"), None, "{bad:?}");
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_has_the_name_of_its_first_line() {
+    fn a_uid_has_the_name_of_its_first_valid_line() {
         let text = b"root:x:0:0::/root:\n:x:7:7::/:\nwww:x:33:33::/:\nweb:x:33:33::/:\nbad:x:x:1::/:";
         assert_eq!(name(text, 0), Some(&b"root"[..]));
         assert_eq!(name(text, 33), Some(&b"www"[..]));

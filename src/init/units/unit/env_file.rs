@@ -286,7 +286,7 @@ impl StatementParser<'_> {
         let rest = self.rest();
         let line = rest.get(..line_end(rest)).unwrap_or_default();
         let mut at = 0;
-        let mut length = 0;
+        let mut value_length = 0;
 
         while let Some(after @ [first, ..]) = line.get(at..) {
             if after_blank && *first == b'#' {
@@ -296,12 +296,12 @@ impl StatementParser<'_> {
             after_blank = skipped > 0;
             at += skipped.max(1);
             if !after_blank {
-                length = at;
+                value_length = at;
             }
         }
 
-        let end = line.len();
-        let value = line.get(..length).unwrap_or_default();
+        let line_length = line.len();
+        let value = line.get(..value_length).unwrap_or_default();
         if value.contains(&0) {
             return Err(ErrorKind::NulByte);
         }
@@ -311,8 +311,8 @@ impl StatementParser<'_> {
             return Err(ErrorKind::LineContinuation);
         }
 
-        let end = self.from + end;
-        self.copy(length);
+        let end = self.from + line_length;
+        self.copy(value_length);
         self.from = end;
         Ok(())
     }
@@ -325,7 +325,7 @@ impl StatementParser<'_> {
                 [quote @ (b'\'' | b'"'), ..] => {
                     let quote = *quote;
                     self.from += 1;
-                    is_multiline |= self.inside(quote)?;
+                    is_multiline |= self.inside_quotes(quote)?;
                 }
                 // Shells write a quote between two quoted parts like this.
                 [b'\\', b'\'' | b'"', ..] => {
@@ -348,7 +348,7 @@ impl StatementParser<'_> {
     }
 
     /// Copies the text between two quotes, and skips the second one. Returns whether the text has several lines.
-    fn inside(&mut self, quote: u8) -> Result<bool, ErrorKind> {
+    fn inside_quotes(&mut self, quote: u8) -> Result<bool, ErrorKind> {
         let mut is_multiline = false;
         loop {
             match (self.take().ok_or(ErrorKind::UnclosedQuote)?, self.peek()) {
@@ -360,7 +360,7 @@ impl StatementParser<'_> {
                     self.copy(1);
                 }
                 // This is an escape, unless the quote closes the value: a path such as 'C:\' ends with a backslash.
-                (b'\\', Some(b'\'')) if quote == b'\'' && !self.closes() => self.copy(1),
+                (b'\\', Some(b'\'')) if quote == b'\'' && !self.next_byte_ends_line() => self.copy(1),
                 (b'\r', Some(b'\n')) => {}
                 (byte, _) => {
                     is_multiline |= byte == b'\n';
@@ -371,7 +371,7 @@ impl StatementParser<'_> {
     }
 
     /// Whether only whitespace follows the next byte in its line.
-    fn closes(&self) -> bool {
+    fn next_byte_ends_line(&self) -> bool {
         let mut rest = self.rest().get(1..).unwrap_or_default();
         while let length @ 1.. = blank_len(rest) {
             rest = rest.get(length..).unwrap_or_default();
@@ -494,7 +494,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_are_counted_and_go_on_behind_a_mistake() {
+    fn lines_are_counted_and_parsing_continues_after_an_error() {
         let set = |line, text: &str| Ok((line, text.to_owned()));
         let wrong = |line, cause| Err(ParseError { line, cause });
 
@@ -514,7 +514,7 @@ mod tests {
     }
 
     #[test]
-    fn a_variable_has_an_end() {
+    fn a_variable_that_is_too_long_is_refused() {
         let longest = MAX_VARIABLE_BYTES - "A=".len() - 1;
         let line = |length: usize| format!("A={}\nB=1", "x".repeat(length));
         assert!(read(&line(longest)).iter().all(Result::is_ok));
@@ -525,7 +525,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mistake_goes_through_a_number() {
+    fn an_error_is_decoded_from_its_number() {
         for cause in ErrorKind::ALL {
             let mistake = ParseError { line: 1 << 20, cause };
             assert_eq!(ParseError::from_number(mistake.number()), mistake);

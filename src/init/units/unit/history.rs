@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_ones_are_kept() {
+    fn only_the_newest_transitions_are_kept() {
         let mut history = History::default();
         // There is no transition yet.
         history.explain("no");
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn firsts_stay() {
+    fn a_milestone_keeps_the_time_at_which_it_was_first_reached() {
         let mut history = History::default();
         for (second, state) in
             ["waiting", "starting", "backoff", "waiting", "starting", "up", "stopping", "up"].iter().enumerate()

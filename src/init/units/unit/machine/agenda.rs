@@ -75,8 +75,8 @@ impl Alarms {
     fn set(&mut self, position: usize, time: Time) {
         let mut node = self.0.len() / 2 + position;
         let mut first = time;
-        // The nodes above an unchanged one are unchanged, too.
         // The leaves are the second half of the vector. `node ^ 1` is the sibling, and `node / 2` the parent.
+        // The loop ends at an unchanged node, because the nodes above it are unchanged, too.
         while let Some(known) = self.0.get_mut(node)
             && node > 0
             && *known != first
@@ -94,7 +94,9 @@ impl Alarms {
 
     /// A unit whose time has come; `None` if there is none.
     fn due_unit(&self, now: Time) -> Option<usize> {
-        self.first().filter(|first| *first <= now)?;
+        if self.first()? > now {
+            return None;
+        }
         let mut node = 1;
         while node < self.0.len() / 2 {
             node = if self.of_node(node * 2) <= now { node * 2 } else { node * 2 + 1 };
@@ -118,24 +120,22 @@ impl Machine {
         }
 
         let Agenda { due, recheck_leaving, alarms, .. } = &mut self.agenda;
-        while let Some(unit) = self.runtimes.next_unevaluated() {
-            let position = self.dependency_index.position(unit);
+        while let Some(id) = self.runtimes.next_unevaluated() {
+            let position = self.dependency_index.position(id);
             due.add(position);
             recheck_leaving.add(position);
-            if let Some(unit) = self.table.units.get(unit.index()) {
+            if let Some(unit) = self.table.units.get(id.index()) {
                 edges(unit).for_each(|neighbour| due.add(self.dependency_index.position(neighbour)));
                 if unit.supervisor.is_some() {
                     queue_earlier(due, position, &self.phase);
                 }
             }
-            self.dependency_index
-                .dependents(unit)
-                .iter()
-                .for_each(|neighbour| due.add(self.dependency_index.position(*neighbour)));
-            self.dependency_index
-                .bound(unit)
-                .iter()
-                .for_each(|bound| recheck_leaving.add(self.dependency_index.position(*bound)));
+            for neighbour in self.dependency_index.dependents(id) {
+                due.add(self.dependency_index.position(*neighbour));
+            }
+            for bound in self.dependency_index.bound(id) {
+                recheck_leaving.add(self.dependency_index.position(*bound));
+            }
         }
 
         // Bound units come later in the order, so that one pass is enough.
@@ -149,14 +149,12 @@ impl Machine {
             if *flag != must_stop {
                 *flag = must_stop;
                 due.add(position);
-                self.dependency_index
-                    .dependents(id)
-                    .iter()
-                    .for_each(|neighbour| due.add(self.dependency_index.position(*neighbour)));
-                self.dependency_index
-                    .bound(id)
-                    .iter()
-                    .for_each(|bound| recheck_leaving.add(self.dependency_index.position(*bound)));
+                for neighbour in self.dependency_index.dependents(id) {
+                    due.add(self.dependency_index.position(*neighbour));
+                }
+                for bound in self.dependency_index.bound(id) {
+                    recheck_leaving.add(self.dependency_index.position(*bound));
+                }
             }
         }
 

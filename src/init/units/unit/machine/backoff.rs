@@ -51,7 +51,7 @@ mod tests {
     }
 
     #[test]
-    fn the_same_arguments_give_the_same_delay_and_others_another() {
+    fn the_jitter_is_deterministic_and_differs_between_seeds() {
         let backoff = Backoff::default();
         assert_eq!(backoff.delay(3, 1, "k3s"), backoff.delay(3, 1, "k3s"));
         let distinct: std::collections::BTreeSet<_> = (0..50).map(|seed| backoff.delay(3, seed, "k3s")).collect();

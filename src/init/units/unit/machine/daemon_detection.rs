@@ -127,7 +127,7 @@ impl Machine {
 
         if unit.kind == Kind::Oneshot {
             // A process in the group of a oneshot is a job for which the oneshot did not wait, not a service.
-            return exec_evidence(unit, left).filter(|_| !left.joined);
+            return if left.joined { None } else { exec_evidence(unit, left) };
         }
 
         let was_up = matches!(
@@ -153,8 +153,9 @@ fn service_evidence(unit: &Unit, lifetime: Lifetime, left: Leftover<'_>) -> Opti
         Lifetime::Launcher => exec_evidence(unit, left).or(left.joined.then_some(Evidence::Started)),
         // This includes the intermediate child of a double fork, which is still in the group.
         Lifetime::Waited => exec_evidence(unit, left),
-        Lifetime::Served => exec_evidence(unit, left)
-            .filter(|exec_evidence| *exec_evidence == Evidence::Named && left.joined && left.execed),
+        Lifetime::Served => {
+            exec_evidence(unit, left).filter(|evidence| *evidence == Evidence::Named && left.joined && left.execed)
+        }
     }
 }
 
@@ -178,10 +179,10 @@ pub fn advice(unit: &Unit) -> &'static str {
     // In Debian the name contains the version: php-fpm8.2.
     let without_version =
         |name: &str| name.trim_end_matches(|letter: char| letter.is_ascii_digit() || letter == '.').to_owned();
-    let known =
+    let find_program =
         |name: &str| FOREGROUND_OPTIONS.iter().find(|(known, _)| *known == name || *known == without_version(name));
     names
-        .find_map(known)
+        .find_map(find_program)
         .map_or("most programs have an option for that, such as --foreground or --no-daemon", |(_, text)| text)
 }
 
@@ -193,7 +194,7 @@ mod tests {
     #[test]
     fn a_service_is_known_by_its_program_or_by_what_starts_it() {
         let unit = |argv: &[&str]| Unit::new("web", argv.iter().map(|word| (*word).to_owned()).collect());
-        let apart = |unit: &Unit, name| {
+        let is_daemon = |unit: &Unit, name| {
             service_evidence(
                 unit,
                 Lifetime::Waited,
@@ -203,19 +204,19 @@ mod tests {
         };
 
         let shell = unit(&["sh", "-c", "exec /usr/sbin/some-long-daemon -x"]);
-        assert!(apart(&shell, "some-long-daemo"));
-        assert!(apart(&shell, "sh"));
-        assert!(!apart(&shell, "ssh"));
-        assert!(!apart(&shell, ""));
+        assert!(is_daemon(&shell, "some-long-daemo"));
+        assert!(is_daemon(&shell, "sh"));
+        assert!(!is_daemon(&shell, "ssh"));
+        assert!(!is_daemon(&shell, ""));
 
         for argv in [&["service", "ssh", "start"][..], &["sh", "-c", "pg_ctl -D /data start"], &["/srv/startup.sh"]] {
-            assert!(apart(&unit(argv), "postgres"), "{argv:?}");
+            assert!(is_daemon(&unit(argv), "postgres"), "{argv:?}");
         }
-        assert!(!apart(&unit(&["worker", "--start-at=3", "restart"]), "gpg-agent"));
+        assert!(!is_daemon(&unit(&["worker", "--start-at=3", "restart"]), "gpg-agent"));
     }
 
     #[test]
-    fn what_a_service_leaves_later_is_no_service() {
+    fn a_leftover_needs_more_evidence_the_longer_the_main_process_ran() {
         let unit = |argv: &[&str]| Unit::new("web", argv.iter().map(|word| (*word).to_owned()).collect());
         let script = unit(&["/srv/run.sh"]);
         let npm = unit(&["npm", "start"]);

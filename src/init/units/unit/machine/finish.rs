@@ -78,9 +78,8 @@ impl Machine {
         let step = StopStep::Finish(None);
         match &mut runtime.state {
             State::Stopping(stop) => {
-                let unrequested = stop.is_unrequested();
-                runtime.service_result =
-                    Some(service_result(unit, how, Some((&*stop, by_stop_signal)).filter(|_| !unrequested)));
+                let requested_stop = if stop.is_unrequested() { None } else { Some((&*stop, by_stop_signal)) };
+                runtime.service_result = Some(service_result(unit, how, requested_stop));
                 *stop = Stop { step, deadline, after_stop: stop.after_stop.take(), ..Stop::default() };
                 runtime.deadline_extended = false;
             }
@@ -119,7 +118,8 @@ impl Machine {
         let forced = self.phase.forced();
         let Some((unit, runtime)) = self.unit_mut(id) else { return };
         let killed = matches!(runtime.state, State::Stopping(Stop { step: StopStep::FinishKilled(_), .. }));
-        if !std::mem::take(&mut runtime.command_error_logged) && how != ExitReason::Code(0) && !killed {
+        let already_logged = std::mem::take(&mut runtime.command_error_logged);
+        if !already_logged && how != ExitReason::Code(0) && !killed {
             let text = messages::finish_failed(unit, &format!("it {}", messages::describe_exit(how)));
             self.log(Level::Warning, text);
         }

@@ -93,14 +93,16 @@ impl UnitRuntime {
     /// Forgets the process group `lost`: it is empty, and its id was reused as a pid.
     pub(crate) fn lose_group(&mut self, lost: Pid) {
         let State::Stopping(stop) = &mut self.state else { return };
-        let pending_group = stop.left.as_mut().map(|(group, _)| group);
-        let scanned_group =
-            if let StopStep::GroupLeftovers { group, .. } = &mut stop.step { Some(group) } else { None };
-        pending_group
-            .into_iter()
-            .chain(scanned_group)
-            .filter(|group| **group == lost)
-            .for_each(|group| *group = NO_GROUP);
+        if let Some((group, _)) = &mut stop.left
+            && *group == lost
+        {
+            *group = NO_GROUP;
+        }
+        if let StopStep::GroupLeftovers { group, .. } = &mut stop.step
+            && *group == lost
+        {
+            *group = NO_GROUP;
+        }
     }
 }
 
@@ -199,7 +201,9 @@ impl Machine {
         let unrequested = stop.is_unrequested();
         let StopStep::GroupLeftovers { next_poll, scope, .. } = &mut stop.step else { return };
 
-        match new_main.filter(|_| unrequested && stop.quiet && !leaving) {
+        let may_continue = unrequested && stop.quiet && !leaving;
+        let daemon = if may_continue { new_main } else { None };
+        match daemon {
             Some(_) if unit.kind == Kind::Oneshot => {
                 runtime.background = true;
                 let text = messages::started_a_service(unit);
@@ -380,7 +384,7 @@ mod tests {
     use base::Time;
 
     #[test]
-    fn it_is_not_looked_again_before_the_answer() {
+    fn no_second_scan_is_requested_before_the_first_is_answered() {
         let now = |millis: u64| Time::from_nanos(millis * 1_000_000);
         let table = Table { units: vec![Unit::new("web", vec!["web".to_owned()])] };
         let options = Options { seed: 7, budget: Duration::MAX, goal: Goal::Exit };
@@ -417,7 +421,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_that_a_fault_has_prevented_is_asked_for_again() {
+    fn a_scan_that_was_lost_in_a_fault_is_requested_again() {
         let now = Time::from_nanos(9);
         let table = || Table { units: vec![Unit::new("web", vec!["web".to_owned()])] };
         let options = Options { seed: 7, budget: Duration::MAX, goal: Goal::Exit };

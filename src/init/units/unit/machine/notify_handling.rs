@@ -140,9 +140,11 @@ impl Machine {
     fn hand_over(&mut self, now: Time, id: UnitId, old: Pid, new: Pid, group: Option<Pid>) {
         let is_pid_free = self.owner(new).is_none();
         let Some((unit, runtime)) = self.unit_mut(id) else { return };
-        let Some(group) = group.filter(|_| is_pid_free && !unit.main) else {
+        let may_hand_over = is_pid_free && !unit.main;
+        let Some(group) = group.filter(|_| may_hand_over) else {
             let text = messages::foreign_main(unit, new);
-            if !std::mem::replace(&mut runtime.foreign_notice_logged, true) {
+            if !runtime.foreign_notice_logged {
+                runtime.foreign_notice_logged = true;
                 self.log(Level::Warning, text);
             }
             return;

@@ -57,7 +57,7 @@ impl UnitRuntime {
             return Some(Action::Signal { target: Target::Group(pid), signal: Signal::KILL });
         }
         if self.probing != Probing::Asked {
-            self.probing = next(unit, self, now);
+            self.probing = schedule_next_probe(unit, self, now);
         }
         None
     }
@@ -91,7 +91,7 @@ impl Machine {
             Probing::Runs { until, .. } => {
                 (now >= until || runtime.probe(self.unit(id)?).is_none()).then_some(Decision::KillProbe)
             }
-            Probing::Due(at) => (self.probes(id) && now >= at).then_some(Decision::RunProbe),
+            Probing::Due(at) => (self.needs_probes(id) && now >= at).then_some(Decision::RunProbe),
             Probing::None | Probing::Asked | Probing::Killed { .. } => None,
         }
     }
@@ -101,7 +101,7 @@ impl Machine {
         let runtime = self.runtime(id)?;
         match runtime.probing {
             Probing::Runs { until, .. } => Some(until),
-            Probing::Due(at) => self.probes(id).then_some(at),
+            Probing::Due(at) => self.needs_probes(id).then_some(at),
             Probing::None | Probing::Asked | Probing::Killed { .. } => None,
         }
     }
@@ -136,7 +136,7 @@ impl Machine {
     }
 
     /// Whether the unit needs probes.
-    fn probes(&self, id: UnitId) -> bool {
+    fn needs_probes(&self, id: UnitId) -> bool {
         let (Some(unit), Some(runtime)) = (self.unit(id), self.runtime(id)) else { return false };
         let running = matches!(self.phase, NodePhase::Running);
         running && !self.must_leave(id) && runtime.probe(unit).is_some()
@@ -144,15 +144,15 @@ impl Machine {
 
     /// Kills a probe that takes too long, or that is not needed any more.
     pub(crate) fn kill_probe(&mut self, id: UnitId) {
-        let hangs = self.as_probed(id).map(|unit| messages::probe_hangs(&unit));
+        let hang_message = self.as_probed(id).map(|unit| messages::probe_hangs(&unit));
         let Some((_, runtime)) = self.unit_mut(id) else { return };
         let Probing::Runs { pid, .. } = runtime.probing else { return };
-        runtime.probing = Probing::Killed { pid, again: hangs.is_some() };
+        runtime.probing = Probing::Killed { pid, again: hang_message.is_some() };
         if matches!(runtime.state, State::Up { .. }) {
             runtime.failed_probes = runtime.failed_probes.saturating_add(1);
         }
         self.queue.push_back(Action::Signal { target: Target::Group(pid), signal: Signal::KILL });
-        if let Some(text) = hangs {
+        if let Some(text) = hang_message {
             self.log_probe_error(id, text);
         }
     }
@@ -174,7 +174,7 @@ impl Machine {
                 self.process_created(id, pid);
             }
             Err(errno) => {
-                runtime.probing = next(unit, runtime, now);
+                runtime.probing = schedule_next_probe(unit, runtime, now);
                 let why = DownReason::Fork(errno);
                 let text = self.as_probed(id).map(|unit| messages::probe_failed(&unit, &messages::cause(&unit, &why)));
                 self.log_probe_error(id, text.unwrap_or_default());
@@ -204,7 +204,7 @@ impl Machine {
             Probing::Killed { again, .. } => (false, again),
             Probing::None | Probing::Due(_) | Probing::Asked => (false, false),
         };
-        runtime.probing = if again { next(unit, runtime, now) } else { Probing::None };
+        runtime.probing = if again { schedule_next_probe(unit, runtime, now) } else { Probing::None };
         if ran {
             runtime.probe_error = None;
         }
@@ -248,6 +248,6 @@ impl Machine {
 }
 
 /// The state of probing after a probe has exited: the next probe is scheduled, if the unit still needs one.
-fn next(unit: &Unit, runtime: &UnitRuntime, now: Time) -> Probing {
+fn schedule_next_probe(unit: &Unit, runtime: &UnitRuntime, now: Time) -> Probing {
     runtime.probe(unit).map_or(Probing::None, |probe| Probing::Due(now + probe.every))
 }

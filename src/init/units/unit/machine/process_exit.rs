@@ -19,8 +19,7 @@ pub const CANNOT_EXECUTE: u8 = 126;
 impl SpawnError {
     /// The exit status of a shell after this failure: 126 for EACCES and ENOEXEC, otherwise 127.
     pub fn shell_status(&self) -> u8 {
-        // 13 is EACCES, and 8 is ENOEXEC.
-        if matches!(self.errno, Errno(13 | 8)) { CANNOT_EXECUTE } else { 127 }
+        if matches!(self.errno, Errno(libc::EACCES | libc::ENOEXEC)) { CANNOT_EXECUTE } else { 127 }
     }
 }
 
@@ -386,7 +385,7 @@ impl Machine {
         }
 
         // Giving up is a failure, even after an exit status of 0.
-        let status = runtime.last_exit.map(status).filter(|status| *status != 0).unwrap_or(1);
+        let failure_status = runtime.last_exit.map(status).filter(|code| *code != 0).unwrap_or(1);
         let because = messages::cause(unit, &why);
         runtime.enter_because(State::Failed(why), now, &because);
         self.log(Level::Error, text);
@@ -398,7 +397,7 @@ impl Machine {
             GiveUpAction::Shutdown | GiveUpAction::Reboot => goal,
         };
         if matches!(self.phase, NodePhase::Running) {
-            self.cause_status = Some(status);
+            self.cause_status = Some(failure_status);
             self.shut_down(now, goal);
         }
     }

@@ -73,12 +73,12 @@ impl Machine {
 
         let mut runtimes = Vec::with_capacity(table.units.len());
         // The differences are in the order of the table, and without the built-in units.
-        let mut found = differences.iter_mut();
+        let mut remaining_differences = differences.iter_mut();
         for (unit, index) in table.units.iter().zip(old_indices) {
             let skip = skips.next().flatten();
             let before =
                 index.and_then(|at| old.get_mut(at)).and_then(|pair| pair.take_if(|(_, runtime)| !runtime.forgotten));
-            let found = if unit.main || unit.last { None } else { found.next() };
+            let found = if unit.main || unit.last { None } else { remaining_differences.next() };
             runtimes.push(match (before, found) {
                 (Some((old, mut runtime)), Some(found)) => {
                     runtime.save_stop_settings(&old, unit);
@@ -134,7 +134,11 @@ impl Machine {
             | Action::KillCgroup { unit }
             | Action::FindLeftovers { unit, .. }
             | Action::KillLeftovers { unit, .. }
-            | Action::Forget { unit } => moves.of(*unit).inspect(|now| *unit = *now).is_some(),
+            | Action::Forget { unit } => {
+                let Some(new_id) = moves.of(*unit) else { return false };
+                *unit = new_id;
+                true
+            }
             Action::Signal { .. } | Action::Sweep { .. } | Action::CloseLogs | Action::Log(..) | Action::Halt(_) => {
                 true
             }
@@ -264,7 +268,7 @@ impl UnitRuntime {
             (_, skip)
                 if is_back
                     || self.skip.is_some()
-                    || found.fate == ReloadEffect::SwitchedOn && down
+                    || (found.fate == ReloadEffect::SwitchedOn && down)
                     || found.keys.contains(&"when") =>
             {
                 self.skip = skip;
