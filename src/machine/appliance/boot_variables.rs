@@ -58,17 +58,17 @@ pub fn add_entry(variables: &Variables, esp: &Partition, loader: &str, present: 
         return Ok(Vec::new());
     }
 
-    // A power cut may have left the entry without its place in the order.
     let used = Vec::from_iter(variables.keys().filter_map(|name| number_of(name)));
     let is_free = |number: &u16| entry(variables, *number).is_none() && !order.contains(number);
+    // A power cut may have left the entry without its place in the order.
     let existing = used.iter().copied().find(boots_this_esp);
     let number = existing.or_else(|| (0..=u16::MAX).find(is_free)).ok_or("it has no free number")?;
 
     let is_dead = |other: &u16| *other != number && entry(variables, *other).is_some_and(|it| is_orphan(it, present));
     let kept = order.iter().copied().filter(|other| !is_dead(other));
-    let order = [number].into_iter().chain(kept).flat_map(u16::to_le_bytes).collect();
+    let new_order = [number].into_iter().chain(kept).flat_map(u16::to_le_bytes).collect();
 
-    let mut writes = vec![(name_of(number), option), (ORDER.to_owned(), order)];
+    let mut writes = vec![(name_of(number), option), (ORDER.to_owned(), new_order)];
     writes.extend(used.into_iter().filter(is_dead).map(|dead| (name_of(dead), Vec::new())));
     Ok(writes)
 }
@@ -164,6 +164,7 @@ mod tests {
         let writes = add_entry(&before, &esp(), "\\A", &[]).unwrap();
         assert_eq!((writes[0].0.as_str(), writes[1].1.as_slice()), ("Boot0003", &[3, 0, 2, 0, 0, 0][..]));
 
+        // Only the entry was written, not the order: the same writes are repeated.
         let mut after = before;
         after.extend([writes[0].clone()]);
         assert_eq!(add_entry(&after, &esp(), "\\A", &[]), Ok(writes));

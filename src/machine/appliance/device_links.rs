@@ -54,22 +54,21 @@ impl Disk {
         let model_and_serial = model.zip(serial.as_ref()).map(|(model, serial)| format!("{model}_{serial}"));
         let wwid = self.wwid.as_deref().map(encode);
 
-        let names = match self.name.as_bytes() {
-            [b'v', b'd', ..] => vec![serial.map(|serial| format!("virtio-{serial}"))],
-            [b'n', b'v', b'm', b'e', ..] => {
-                [model_and_serial, wwid].map(|id| id.map(|id| format!("nvme-{id}"))).to_vec()
-            }
-            [b'm', b'm', b'c', ..] => vec![model_and_serial.map(|id| format!("mmc-{id}"))],
-            _ => {
-                let naa = wwid.as_deref().and_then(|wwid| wwid.strip_prefix("naa."));
-                let usb = self.usb.as_ref().map(|(usb, instance)| format!("{}-{instance}", usb.id()));
-                let main = match (self.ata_name(), naa) {
-                    (Some(ata), _) => Some(ata),
-                    (None, Some(naa)) if usb.is_none() => Some(format!("scsi-3{naa}")),
-                    (None, _) => None,
-                };
-                vec![main, usb, naa.map(|naa| format!("wwn-0x{naa}"))]
-            }
+        let names = if self.name.starts_with("vd") {
+            vec![serial.map(|serial| format!("virtio-{serial}"))]
+        } else if self.name.starts_with("nvme") {
+            vec![model_and_serial.map(|id| format!("nvme-{id}")), wwid.map(|id| format!("nvme-{id}"))]
+        } else if self.name.starts_with("mmc") {
+            vec![model_and_serial.map(|id| format!("mmc-{id}"))]
+        } else {
+            let naa = wwid.as_deref().and_then(|wwid| wwid.strip_prefix("naa."));
+            let usb = self.usb.as_ref().map(|(usb, instance)| format!("{}-{instance}", usb.id()));
+            let ata_or_scsi = match (self.ata_name(), naa) {
+                (Some(ata), _) => Some(ata),
+                (None, Some(naa)) if usb.is_none() => Some(format!("scsi-3{naa}")),
+                (None, _) => None,
+            };
+            vec![ata_or_scsi, usb, naa.map(|naa| format!("wwn-0x{naa}"))]
         };
         names.into_iter().flatten().collect()
     }

@@ -160,10 +160,7 @@ impl Disk {
         };
         let is_bootable = boot_sector.is_some_and(|bytes| !is_zero(&bytes));
 
-        // A claim counts only in a sector without the signature of an MBR. Another partitioning tool keeps the boot
-        // code, and with it the claim, but writes that signature.
-        let unsigned = read(0, 512).filter(|sector| sector.ends_with(&[0, 0]));
-        let claim = unsigned.and_then(|code| Some(Guid::from_disk(*code.strip_prefix(&SKIP_DISK)?.first_chunk()?)));
+        let claim = read(0, 512).and_then(|sector| claim_in(&sector));
         let grub_esp = gpt::unchecked_guid(ESP, &read);
 
         Disk { path, sectors, is_read_only, gpt, grub_esp, is_bootable, claim, data_area }
@@ -181,6 +178,16 @@ impl Disk {
     pub fn partition_path(&self, number: u32) -> PathBuf {
         layout::partition_path(&self.path, number)
     }
+}
+
+/// The claim in sector 0. It counts only in a sector without the signature of an MBR: another partitioning tool keeps
+/// the boot code, and with it the claim, but writes that signature.
+fn claim_in(sector: &[u8]) -> Option<Guid> {
+    if !sector.ends_with(&[0, 0]) {
+        return None;
+    }
+    let behind_boot_code = sector.strip_prefix(&SKIP_DISK)?;
+    Some(Guid::from_disk(*behind_boot_code.first_chunk()?))
 }
 
 fn is_zero(bytes: &[u8]) -> bool {

@@ -17,13 +17,15 @@ pub fn used_ranges(read: impl Fn(u64, usize) -> Option<Vec<u8>>) -> Option<Vec<R
     let cluster_bytes = field(13, 1)? * sector_bytes;
     let table_offset = field(14, 2)? * sector_bytes;
     let table_bytes = field(36, 4)? * sector_bytes;
-    // FAT12 and FAT16 have the length of their table at offset 22.
-    if field(22, 2)? != 0 || cluster_bytes == 0 || !(1..=MAX_TABLE_BYTES).contains(&table_bytes) {
+    // Only FAT12 and FAT16 have the length of their table at offset 22.
+    let is_fat32 = field(22, 2)? == 0;
+    if !is_fat32 || cluster_bytes == 0 || !(1..=MAX_TABLE_BYTES).contains(&table_bytes) {
         return None;
     }
 
+    let table_count = field(16, 1)?;
     // The byte offset of the first cluster, which follows all copies of the table.
-    let first_cluster = table_offset + field(16, 1)? * table_bytes;
+    let first_cluster = table_offset + table_count * table_bytes;
     let table = read(table_offset, usize::try_from(table_bytes).ok()?)?;
     let mut ranges = vec![Range { start: 0, end: first_cluster.next_multiple_of(BLOCK_BYTES) }];
     // The first two entries stand for no cluster.
@@ -75,6 +77,7 @@ mod tests {
         start[32 * 512 + 252 * 4] = 0xff;
         assert_eq!(ranges(&start), Some(vec![0..2 * MIB, 3 * MIB..4 * MIB]));
 
+        // Neither FAT16 nor a sector of zeros is FAT32.
         start[22] = 1;
         assert_eq!((ranges(&start), ranges(&[0; 512])), (None, None));
     }

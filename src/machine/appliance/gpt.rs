@@ -40,6 +40,7 @@ pub fn decode(copy: Copy, sectors: u64, read: &impl Fn(u64, usize) -> Option<Vec
     // `gptman` reads as many bytes for an entry as its type has in memory. That is more than an entry has on the disk,
     // so the array is padded.
     array.resize(length + size_of::<GPTPartitionEntry>(), 0);
+    // The entries are read from `array`, in which they begin at sector 0.
     let header = GPTHeader { partition_entry_lba: 0, ..header };
     let entries = header.read_partitions(&mut Cursor::new(array), SECTOR_BYTES).ok()?;
 
@@ -107,7 +108,10 @@ pub fn encode(copy: Copy, sectors: u64, table: &Table) -> base::Result<Vec<(u64,
 
     // Only the writes of the wanted copy are kept. Those of the primary copy lie before the first usable sector.
     let primary_end = gpt.header.first_usable_lba * SECTOR_BYTES;
-    disk.writes.retain(|(offset, _)| (*offset < primary_end) == (copy == Copy::Primary));
+    disk.writes.retain(|(offset, _)| match copy {
+        Copy::Primary => *offset < primary_end,
+        Copy::Backup => *offset >= primary_end,
+    });
     Ok(disk.writes)
 }
 

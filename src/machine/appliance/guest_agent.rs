@@ -195,11 +195,11 @@ impl Agent {
             // Setting the time writes to the disk. That write would block until a thaw, which only this agent can
             // perform.
             "guest-set-time" if is_frozen => Err("the file systems are frozen; thaw them first".into()),
-            "guest-set-time" => match request.pointer("/arguments/time").map(Value::as_u64) {
-                Some(None) => Err("the argument 'time' is no number of nanoseconds since 1970".into()),
-                Some(Some(nanos)) => {
-                    return Some(Action::SetTime(Some(UnixTime::from_millis(nanos / NANOS_PER_MILLI))));
-                }
+            "guest-set-time" => match request.pointer("/arguments/time") {
+                Some(time) => match time.as_u64() {
+                    Some(nanos) => return Some(Action::SetTime(Some(UnixTime::from_millis(nanos / NANOS_PER_MILLI)))),
+                    None => Err("the argument 'time' is no number of nanoseconds since 1970".into()),
+                },
                 None => return Some(Action::SetTime(None)),
             },
             SHUTDOWN => match request.pointer("/arguments/mode").map_or(Some("powerdown"), Value::as_str) {
@@ -238,7 +238,11 @@ impl Agent {
     }
 
     fn send(&mut self, member: &str, value: Value) {
-        let reply: Value = [(member, value)].into_iter().chain(self.id.take().map(|id| ("id", id))).collect();
+        let mut members = vec![(member, value)];
+        if let Some(id) = self.id.take() {
+            members.push(("id", id));
+        }
+        let reply: Value = members.into_iter().collect();
         self.reply = Some(format!("{reply}\n").into_bytes());
     }
 }

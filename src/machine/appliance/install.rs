@@ -174,9 +174,10 @@ impl Install {
 
         Ok(match &self.phase {
             Phase::Start => {
-                let source_table = facts.disk(source).and_then(Disk::table);
-                let table =
-                    self.table(facts, disk, source_table.ok_or_else(|| Refusal::SourceDamaged(source.clone()))?)?;
+                let Some(source_table) = facts.disk(source).and_then(Disk::table) else {
+                    return Err(Refusal::SourceDamaged(source.clone()));
+                };
+                let table = self.table(facts, disk, source_table)?;
                 // A resumed install keeps its marker. A power cut during a rewrite could leave the marker empty, and
                 // the disk would then no longer be recognised as claimed.
                 let mark = if is_resumed(facts, disk) {
@@ -212,7 +213,7 @@ impl Install {
     fn table(&self, facts: &Facts, disk: &Disk, source_table: &Table) -> Result<Table, Refusal> {
         let request = &self.request;
         let path = || disk.path.clone();
-        let is_resumed = is_resumed(facts, disk);
+        let resumes = is_resumed(facts, disk);
 
         if request.sector_bytes != SECTOR_BYTES {
             return Err(Refusal::SectorSize(path(), request.sector_bytes));
@@ -229,7 +230,7 @@ impl Install {
         if is_named(facts, Marker::Prepared, disk) {
             return Err(Refusal::AlreadyPrepared(path()));
         }
-        if request.contents.has_data() && !request.erase && !is_resumed {
+        if request.contents.has_data() && !request.erase && !resumes {
             return Err(Refusal::HasData(path(), request.contents.clone()));
         }
 
@@ -237,7 +238,7 @@ impl Install {
         table
             .partitions
             .retain(|number, _| [ESP, CONFIG].contains(number) || (*number == BIOS && source_table.bios().is_some()));
-        let resumed_guid: Option<Guid> = if is_resumed { facts.named_by(Marker::Preparing) } else { None };
+        let resumed_guid: Option<Guid> = if resumes { facts.named_by(Marker::Preparing) } else { None };
         let guid = resumed_guid.unwrap_or(self.guids.data);
 
         let start = table.data_start().ok_or_else(|| Refusal::SourceDamaged(request.source.clone()))?;
@@ -277,11 +278,14 @@ impl Install {
 
         // The used parts of the ESP are copied without its boot sector, and then all of `config`.
         let used = self.request.esp_ranges.clone().unwrap_or_else(|| vec![ops::Range { start: 0, end: esp.bytes() }]);
-        let used = used.iter().map(|range| (esp, range.start.max(SECTOR_BYTES), range.end.min(esp.bytes())));
-        let ranges = used.chain([(config, 0, config.bytes())]).map(|(partition, start, end)| {
-            let offset = partition.offset().saturating_add(start);
-            Range { from: offset, to: offset, bytes: end.saturating_sub(start) }
-        });
+        let mut ranges = Vec::new();
+        for range in used {
+            let start = range.start.max(SECTOR_BYTES);
+            let end = range.end.min(esp.bytes());
+            let offset = esp.offset().saturating_add(start);
+            ranges.push(Range { from: offset, to: offset, bytes: end.saturating_sub(start) });
+        }
+        ranges.push(Range { from: config.offset(), to: config.offset(), bytes: config.bytes() });
         let copy = |ranges| Action::CopyRanges(self.request.source.clone(), disk.path.clone(), ranges);
 
         actions.push(Action::RereadPartitions(disk.path.clone()));
@@ -293,7 +297,7 @@ impl Install {
         }
         actions.extend([
             Action::Announce(format!("copying the image to {}", disk.path.display())),
-            copy(ranges.collect()),
+            copy(ranges),
             flush(),
         ]);
 

@@ -4,11 +4,16 @@
 /// finds a variant by its name.
 #[macro_export]
 macro_rules! named {
-    ($(#[$on:meta])* $see:vis enum $type:ident { $($(#[$of:meta])* $variant:ident = $word:literal,)+ }) => {
-        $(#[$on])*
+    (
+        $(#[$enum_attribute:meta])*
+        $visibility:vis enum $type:ident {
+            $($(#[$variant_attribute:meta])* $variant:ident = $word:literal,)+
+        }
+    ) => {
+        $(#[$enum_attribute])*
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-        $see enum $type {
-            $($(#[$of])* $variant,)+
+        $visibility enum $type {
+            $($(#[$variant_attribute])* $variant,)+
         }
 
         impl $type {

@@ -14,11 +14,11 @@ const MAX_STATUS_BYTES: usize = 256;
 
 /// Parses the lines of `datagram` that PID 1 understands, in their order.
 pub fn parse(datagram: &[u8]) -> Vec<Notice> {
-    datagram.split(|byte| *byte == b'\n').take(MAX_LINES).filter_map(line).collect()
+    datagram.split(|byte| *byte == b'\n').take(MAX_LINES).filter_map(parse_line).collect()
 }
 
 /// Parses one line of a datagram.
-fn line(line: &[u8]) -> Option<Notice> {
+fn parse_line(line: &[u8]) -> Option<Notice> {
     match line {
         b"READY=1" => return Some(Notice::Ready),
         b"STOPPING=1" => return Some(Notice::Stopping),
@@ -64,7 +64,7 @@ mod tests {
     use crate::unit::event::Notice;
 
     #[test]
-    fn what_services_send() {
+    fn known_messages_are_parsed_in_order() {
         assert_eq!(parse(b"READY=1"), [Notice::Ready]);
         assert_eq!(parse(b"READY=1\n"), [Notice::Ready]);
 
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn over_long() {
+    fn long_statuses_are_cut_and_at_most_64_lines_are_read() {
         let long = [b"STATUS=".as_slice(), &[b'x'; 200_000]].concat();
         assert_eq!(parse(&long), [Notice::Status("x".repeat(256))]);
 
@@ -116,9 +116,9 @@ mod tests {
         let Some(Notice::Status(text)) = parse(&broken).pop() else { panic!("no status") };
         assert!(text.len() <= 256, "{}", text.len());
 
-        let late = format!("{}READY=1", "X=1\n".repeat(64));
-        assert_eq!(parse(late.as_bytes()), []);
-        let just = format!("{}READY=1", "X=1\n".repeat(63));
-        assert_eq!(parse(just.as_bytes()), [Notice::Ready]);
+        let beyond_the_limit = format!("{}READY=1", "X=1\n".repeat(64));
+        assert_eq!(parse(beyond_the_limit.as_bytes()), []);
+        let last_line_read = format!("{}READY=1", "X=1\n".repeat(63));
+        assert_eq!(parse(last_line_read.as_bytes()), [Notice::Ready]);
     }
 }

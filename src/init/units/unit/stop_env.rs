@@ -28,10 +28,10 @@ impl Machine {
     pub fn stopping(&self, now: Time, id: UnitId) -> Option<StopContext> {
         let runtime = self.runtime(id)?;
         let State::Stopping(stop) = &runtime.state else { return None };
-        let fails = !runtime.restart_pending
+        let ends_as_failed = !runtime.restart_pending
             && stop.after_stop.as_ref().is_some_and(|after_stop| after_stop.policy == Policy::Fail);
         let (reason, until) = match self.phase {
-            NodePhase::Running if runtime.wanted && runtime.skip.is_none() && !fails => {
+            NodePhase::Running if runtime.wanted && runtime.skip.is_none() && !ends_as_failed => {
                 (Reason::Restart, stop.deadline)
             }
             NodePhase::Running => (Reason::Stop, stop.deadline),

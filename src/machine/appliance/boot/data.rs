@@ -52,9 +52,9 @@ impl Boot {
             (DataPhase::RestoreTable, Ok(())) => self.find_partition(disk),
             (DataPhase::AddPartition, Ok(())) if disk.partition(DATA).is_some() => self.find_partition(disk),
             (DataPhase::RestoreTable | DataPhase::AddPartition | DataPhase::Format, Err(cause)) => {
-                self.fail_table(disk, cause)
+                self.fail_partitioning(disk, cause)
             }
-            (DataPhase::AddPartition, Ok(())) => self.fail_table(disk, "it does not keep what is written to it"),
+            (DataPhase::AddPartition, Ok(())) => self.fail_partitioning(disk, "it does not keep what is written to it"),
             (DataPhase::Format, Ok(())) => self.step(DataPhase::Check, vec![Action::Check(data)]),
             (DataPhase::Check, Ok(())) => self.grow(disk),
             (DataPhase::Check, Err(cause)) => {
@@ -67,14 +67,8 @@ impl Boot {
                 }
                 self.step(DataPhase::Mount, vec![Action::Mount(data)])
             }
-            (DataPhase::Mount, Ok(())) => match (disk.data_area, disk.partition(DATA)) {
-                (DataArea::Ext4(bytes), Some(partition))
-                    if partition.bytes().saturating_sub(bytes) <= MIN_GROWTH_BYTES =>
-                {
-                    self.follow_node(facts, disk)
-                }
-                _ => self.step(DataPhase::Resize, vec![Action::Resize(data)]),
-            },
+            (DataPhase::Mount, Ok(())) if file_system_fills_partition(disk) => self.follow_node(facts, disk),
+            (DataPhase::Mount, Ok(())) => self.step(DataPhase::Resize, vec![Action::Resize(data)]),
             (DataPhase::Mount, Err(cause)) => self
                 .run_from_memory(disk, format!("unable to mount the data on {data_name}: {cause}; 'dmesg' shows more")),
             (DataPhase::Resize, result) => {
@@ -100,7 +94,7 @@ impl Boot {
     }
 
     fn find_partition(&mut self, disk: &Disk) -> Step<Outcome> {
-        let Some(table) = disk.table() else { return self.fail_table(disk, "it has lost its GPT") };
+        let Some(table) = disk.table() else { return self.fail_partitioning(disk, "it has lost its GPT") };
         let name = disk.path.display();
         let data = disk.partition_path(DATA);
         let is_unused = table.get(ESP).is_some_and(|esp| esp.guid.is_of_image()) || disk.data_area == DataArea::Blank;
@@ -134,7 +128,7 @@ impl Boot {
                         let format = vec![Action::Format(data), Action::Flush(disk.path.clone())];
                         self.step(DataPhase::Format, [format, rename].concat())
                     }
-                    Err(cause) => self.fail_table(disk, cause),
+                    Err(cause) => self.fail_partitioning(disk, cause),
                 }
             }
             Some(_) => {
@@ -159,11 +153,11 @@ impl Boot {
                 let reread = vec![Action::RereadPartitions(disk.path.clone())];
                 self.step(phase, [vec![Action::Announce(announcement)], writes, reread].concat())
             }
-            Err(cause) => self.fail_table(disk, cause),
+            Err(cause) => self.fail_partitioning(disk, cause),
         }
     }
 
-    fn fail_table(&mut self, disk: &Disk, cause: impl Display) -> Step<Outcome> {
+    fn fail_partitioning(&mut self, disk: &Disk, cause: impl Display) -> Step<Outcome> {
         let name = disk.path.display();
         let advice = "use a working disk of at least 1 GB";
         self.run_from_memory(disk, format!("unable to make a partition for data on {name}: {cause}; {advice}"))
@@ -183,6 +177,14 @@ impl Boot {
             }
             None => self.step(DataPhase::Mount, vec![Action::Mount(disk.partition_path(DATA))]),
         }
+    }
+}
+
+/// Whether the ext4 on the data partition is so close to the partition's size that it needs no resize.
+fn file_system_fills_partition(disk: &Disk) -> bool {
+    match (disk.data_area, disk.partition(DATA)) {
+        (DataArea::Ext4(bytes), Some(partition)) => partition.bytes().saturating_sub(bytes) <= MIN_GROWTH_BYTES,
+        _ => false,
     }
 }
 

@@ -42,6 +42,7 @@ impl Boot {
                 self.relocate(RelocationPhase::Commit(target), commit)
             }
             (RelocationPhase::Copy(target), Err(cause)) => self.abandon(&target, cause),
+            // With `MAX_TARGET_WAITS`, the boot does not wait for the target again.
             (RelocationPhase::Commit(_), Ok(())) => self.find_target(facts, MAX_TARGET_WAITS),
             // The rename may or may not be durable, so the next boot may find either marker. Until then neither copy of
             // the node may change.
@@ -55,7 +56,7 @@ impl Boot {
                 let name = target.display();
                 let key = key_of(format!("this-node-is-on {name} now-which-does-not-boot"));
                 let message = format!("this node is on {name} now, which does not boot: {cause}; leave the stick in");
-                self.notify(&key, message);
+                self.warn_of_install(&key, message);
                 self.relocate(RelocationPhase::LeaveStick(target), vec![Action::Unmount])
             }
             // The secrets are overwritten first, because a file cannot be overwritten once it is deleted.
@@ -68,12 +69,12 @@ impl Boot {
                 let key = key_of(format!("the-data-on {name} is-damaged"));
                 let message =
                     format!("the data on {name} is damaged: {cause}; keep the stick, which has an older copy");
-                self.notify(&key, message);
+                self.warn_of_install(&key, message);
                 self.relocate(RelocationPhase::LeaveStick(target), vec![Action::Unmount])
             }
             (RelocationPhase::EmptyStick(target), result) => {
                 if let Err(cause) = result {
-                    self.notify(
+                    self.warn_of_install(
                         "the-stick-may-still-have-this-node-s-private-key",
                         format!("the stick may still have this node's private key: {cause}; overwrite all of it"),
                     );
@@ -102,7 +103,7 @@ impl Boot {
         self.perform(super::state::Phase::Relocation(phase), actions)
     }
 
-    fn notify(&mut self, key: &str, message: String) {
+    fn warn_of_install(&mut self, key: &str, message: String) {
         self.problems.push(Finding::from_message(Severity::Warning, Kind::Install, key, message));
     }
 
@@ -121,12 +122,13 @@ impl Boot {
             (Marker::Prepared, [target]) if target.is_bootable => self.abandon(&target.path, "it has a node already"),
             (Marker::Prepared, [target]) => self.copy(facts, target),
             (Marker::Prepared, _) => {
-                self.notify(
+                self.warn_of_install(
                     "the-disk-to-install-on-is-missing",
                     "the disk to install on is missing: this node stays on the stick until it is back".to_owned(),
                 );
                 self.use_mounted_data(facts)
             }
+            // In the remaining arms the marker is `Installed`: the move is committed.
             (_, [target]) if target.is_bootable => self.empty_stick(facts, target.path.clone()),
             (_, [target]) => self.make_bootable(facts, target),
             // The stick was emptied, and is in another machine now. It becomes a new node.
@@ -168,7 +170,7 @@ impl Boot {
     fn abandon(&mut self, target: &std::path::Path, cause: impl Display) -> Step<Outcome> {
         let name = target.display();
         let key = key_of(format!("unable-to-move-this-node-to {name}"));
-        self.notify(&key, format!("unable to move this node to {name}: {cause}; it stays on the stick"));
+        self.warn_of_install(&key, format!("unable to move this node to {name}: {cause}; it stays on the stick"));
         self.relocate(
             RelocationPhase::StayOnStick,
             vec![Action::RenameMarker(Marker::Prepared, Marker::Failed), Action::Sync],

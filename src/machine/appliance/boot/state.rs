@@ -96,7 +96,7 @@ impl Boot {
     }
 }
 
-/// The step whose result the state machine expects.
+/// The pending step in the preparation of the data partition.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum DataPhase {
     RestoreTable,
@@ -108,7 +108,7 @@ pub(super) enum DataPhase {
     Resize,
 }
 
-/// The step whose result the state machine expects. The path is that of the target disk.
+/// The pending step in the move from the stick to a disk. The path is that of the target disk.
 #[derive(Clone, Debug)]
 pub(super) enum RelocationPhase {
     FindTarget { waits: u32 },
@@ -122,11 +122,15 @@ pub(super) enum RelocationPhase {
     ForgetInstall,
 }
 
-/// The step whose result the state machine expects.
+/// The pending step of a reset.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum WipePhase {
+    /// Resets the partition `config`.
     Config,
+    /// Renames the marker of the reset to commit it, or removes the marker to cancel it.
     Marker,
+    /// Overwrites the node's secrets.
     Secrets,
+    /// Gives the data partition the GPT name of an unformatted one.
     Table,
 }

@@ -95,7 +95,7 @@ impl Section {
     }
 
     /// Breaks `text` at spaces. A word that is longer than a row is split, because it may be a path to type.
-    fn wrap(&mut self, first: &str, indent: usize, colour: Colour, text: &str) {
+    fn wrap(&mut self, first_prefix: &str, indent: usize, colour: Colour, text: &str) {
         let style = match colour {
             Colour::Plain => "",
             Colour::Green => "1;32",
@@ -104,18 +104,18 @@ impl Section {
         };
 
         let text = printable(text);
-        let mut prefix = first.to_owned();
+        let mut prefix = first_prefix.to_owned();
         let mut rest = text.as_str();
         loop {
             // Any character fits into two columns, so each row takes at least one character.
             let (head, tail) = split_at_column(rest, self.columns.saturating_sub(width(&prefix)).max(2));
             let is_in_word = !tail.is_empty() && !tail.starts_with(' ');
             let end = if is_in_word { head.rfind(' ').unwrap_or(head.len()) } else { head.len() };
-            let (head, tail) = rest.split_at_checked(end).unwrap_or((rest, ""));
-            self.lines.push(Line { text: format!("{prefix}{head}").trim_end().to_owned(), style });
+            let (row, remainder) = rest.split_at_checked(end).unwrap_or((rest, ""));
+            self.lines.push(Line { text: format!("{prefix}{row}").trim_end().to_owned(), style });
 
             prefix = " ".repeat(indent);
-            rest = tail.trim_start();
+            rest = remainder.trim_start();
             if rest.is_empty() {
                 return;
             }

@@ -151,11 +151,12 @@ impl Facts {
     /// the result of this function changes.
     pub fn news(&self) -> Facts {
         let without_digits = |text: &String| text.replace(|letter: char| letter.is_ascii_digit(), "");
-        let peer = |peer: &Peer| Peer { why: None, ..peer.clone() };
+        let without_reason = |peer: &Peer| Peer { why: None, ..peer.clone() };
         let failed = self.units.iter().filter(|unit| unit.has_failed());
         Facts {
+            // The uptime is reduced to one of two values that give the same verdict.
             uptime: if self.verdict() == Verdict::Starting { Time::ZERO } else { STARTUP_END },
-            peers: self.peers.as_ref().map(|peers| peers.iter().map(peer).collect()),
+            peers: self.peers.as_ref().map(|peers| peers.iter().map(without_reason).collect()),
             units: failed.map(|unit| Unit { why: None, ..unit.clone() }).collect(),
             errors: self.errors.iter().map(without_digits).collect(),
             pending: self.pending.as_ref().map(without_digits),
@@ -182,14 +183,14 @@ impl Facts {
             Verdict::Unhealthy => ("is NOT healthy", Colour::Red),
         };
         let title = Line::title(&self.name, words, &self.version, colour, size);
-        let keys = self.has_login.then(|| Line::plain("Press Enter to log in as root."));
-        let page = |peers: Section| {
+        let footer = self.has_login.then(|| Line::plain("Press Enter to log in as root."));
+        let page_with = |peers: Section| {
             let sections = vec![self.machine(size), peers, self.units(size), self.advice(size)];
-            Page::new(title.clone(), sections, keys.clone(), size)
+            Page::new(title.clone(), sections, footer.clone(), size)
         };
 
-        let with_table = page(self.peer_table(size));
-        if with_table.is_complete() { with_table } else { page(self.peer_groups(size)) }
+        let with_table = page_with(self.peer_table(size));
+        if with_table.is_complete() { with_table } else { page_with(self.peer_groups(size)) }
     }
 
     /// The addresses, the login and the details.

@@ -167,7 +167,7 @@ fn the_log_and_the_serial_port_get_everything_unwrapped() {
 }
 
 #[test]
-fn ipv6_alone_is_a_problem_only_for_gossip_on_ipv4() {
+fn an_ipv6_address_is_shown_and_a_mesh_address_alone_counts_as_none() {
     let addresses = vec![address("wg0", "10.42.0.1", 16), address("eth0", "2001:db8::32", 64)];
     let facts = Facts { addresses, ..healthy() };
     assert!(vga(&facts).contains("\neth0       2001:db8::32/64\n"));
@@ -175,7 +175,7 @@ fn ipv6_alone_is_a_problem_only_for_gossip_on_ipv4() {
 }
 
 #[test]
-fn the_passing_of_time_is_no_news() {
+fn news_ignores_durations_and_transient_unit_states() {
     let at = |seconds: u64, state| Facts {
         uptime: Time::from_secs(200 + seconds),
         peers: Some(vec![Peer { why: Some(format!("none for {seconds}s")), ..lost(1) }]),

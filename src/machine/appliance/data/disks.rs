@@ -123,16 +123,17 @@ pub fn next<'a>(wanted: &WantedDisk, facts: Facts<'a>) -> Step<'a> {
         }
     }
 
-    let whole_disks = || drives.iter().map(|drive| &drive.whole).collect();
-    match (wanted.serial.is_some(), drives.as_slice(), matches.as_slice()) {
-        // Some USB enclosures of one model share a serial number. A label tells their disks apart.
-        (true, [_, _, ..], _) if wanted.label.is_none() || matches.is_empty() => {
-            Step::Report(Obstacle::SameSerial(whole_disks()))
-        }
-        (_, _, [_]) if facts.mounted.is_some() => Step::Keep,
-        (_, _, [volume]) => Step::Mount(volume),
-        (_, _, [_, _, ..]) => Step::Report(Obstacle::Ambiguous(matches)),
-        (true, [drive], []) => without_file_system(wanted, drive, facts.is_formatting),
+    // Some USB enclosures of one model share a serial number. A label tells their disks apart.
+    let shares_serial = wanted.serial.is_some() && drives.len() > 1;
+    if shares_serial && (wanted.label.is_none() || matches.is_empty()) {
+        return Step::Report(Obstacle::SameSerial(drives.iter().map(|drive| &drive.whole).collect()));
+    }
+
+    match (drives.as_slice(), matches.as_slice()) {
+        (_, [_]) if facts.mounted.is_some() => Step::Keep,
+        (_, [volume]) => Step::Mount(volume),
+        (_, [_, _, ..]) => Step::Report(Obstacle::Ambiguous(matches)),
+        ([drive], []) if wanted.serial.is_some() => without_file_system(wanted, drive, facts.is_formatting),
         _ => Step::Report(Obstacle::Missing(facts.drives)),
     }
 }

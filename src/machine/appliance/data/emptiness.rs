@@ -27,16 +27,20 @@ pub enum Bytes {
 
 /// Samples a disk of `size` bytes. `read` gets an offset and a length.
 pub fn examine(size: u64, read: impl Fn(u64, usize) -> Option<Vec<u8>>) -> Bytes {
-    let ends = [(0, END_BYTES), (size.saturating_sub(END_BYTES), END_BYTES), (BACKUP_SUPERBLOCK_OFFSET, 2 * MIB)];
+    let known_places =
+        [(0, END_BYTES), (size.saturating_sub(END_BYTES), END_BYTES), (BACKUP_SUPERBLOCK_OFFSET, 2 * MIB)];
     // The samples are evenly spaced, and begin at a multiple of 1 MiB.
     let spread = (1..SAMPLES).map(|index| (size / SAMPLES * index / MIB * MIB, SAMPLE_BYTES));
 
     // Each sample is a range, with the verdict that applies if the range is not all zeros.
     let first = [((0, FIRST_BLOCK_BYTES), Bytes::Data)];
-    let later = ends.into_iter().chain(spread).map(|range| (range, Bytes::ZerosAtStart));
+    let later = known_places.into_iter().chain(spread).map(|range| (range, Bytes::ZerosAtStart));
     let samples = first.into_iter().chain(later);
 
-    for ((offset, length), verdict) in samples.filter(|((offset, _), _)| *offset < size) {
+    for ((offset, length), verdict) in samples {
+        if offset >= size {
+            continue;
+        }
         let length = length.min(size - offset) as usize;
         match read(offset, length) {
             Some(bytes) if bytes == vec![0; length] => {}
@@ -52,7 +56,7 @@ mod tests {
     use super::{Bytes, MIB, examine};
 
     #[test]
-    fn one_byte_where_data_would_be_makes_a_disk_used() {
+    fn one_nonzero_byte_in_a_sample_makes_a_disk_not_empty() {
         let with_byte = |size: u64, at: u64| {
             examine(size, |offset, length| {
                 assert!(offset + length as u64 <= size);

@@ -29,6 +29,7 @@ pub fn destination(path: &str) -> Result<Option<String>, Finding> {
     let lower = path.to_ascii_lowercase();
     let has_ending = |endings: &[&str]| endings.iter().any(|ending| lower.ends_with(ending));
 
+    // `top` is compared in lower case. `rest` keeps the case of `path`.
     let (top, _) = lower.split_once('/').unwrap_or((&lower, ""));
     let (_, rest) = path.split_once('/').unwrap_or_default();
     match (top, rest) {
@@ -97,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mistake_has_its_line_and_no_password() {
+    fn a_yaml_error_names_its_line_and_quotes_no_password() {
         for good in ["", "# none\n", "\u{feff}mirrors:\r\n  \"*\":\r\n"] {
             assert_eq!(registries_mistake(good.as_bytes()), None, "{good}");
         }

@@ -35,7 +35,8 @@ pub fn volumes_in_memory(host: &[Mount], container: &[Mount]) -> Vec<String> {
 fn path_on_host(memory: &[&Mount], mount: &Mount) -> Option<String> {
     let host_mount = memory.iter().find(|host_mount| host_mount.device == mount.device)?;
     let path = format!("{}{}", host_mount.point.trim_end_matches('/'), mount.root.trim_end_matches('/'));
-    Some(path).filter(|path| !matches!(path.as_str(), "" | "/etc"))
+    let is_root_or_etc = path.is_empty() || path == "/etc";
+    if is_root_or_etc { None } else { Some(path) }
 }
 
 /// Whether a file that is not part of the image would be missed after a reboot.

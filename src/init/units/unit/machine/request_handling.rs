@@ -2,7 +2,7 @@
 
 use super::shutdown::NodePhase;
 use super::state::{State, Stop, UnitRuntime};
-use crate::unit::{Action, Level, Machine, Operation, Request, Target, Unit, UnitId, messages};
+use crate::unit::{Action, Level, Machine, Operation, Request, Target, UnitId, messages};
 use base::{Signal, Time};
 
 /// `when` is only evaluated when the table is read, because PID 1 itself reads no files.
@@ -25,23 +25,26 @@ impl Machine {
 
     /// Which units get `signal`, as the end of a sentence; `None` if no unit has it in `forward`.
     pub fn forwards(&self, signal: Signal) -> Option<String> {
-        let lists_signal = |(unit, runtime): &(&Unit, &UnitRuntime)| unit.forward.contains(&signal) && !runtime.removed;
-        let listed: Vec<(&Unit, &UnitRuntime)> =
-            self.table.units.iter().zip(&*self.runtimes).filter(lists_signal).collect();
-        let names = |up: bool| -> Vec<&str> {
-            let is_up = |runtime: &UnitRuntime| matches!(runtime.state, State::Up { .. });
-            listed.iter().filter(|(_, runtime)| is_up(runtime) == up).map(|(unit, _)| unit.name.as_str()).collect()
-        };
-        (!listed.is_empty()).then(|| messages::forwards(&names(true), &names(false)))
+        let mut up: Vec<&str> = Vec::new();
+        let mut not_up: Vec<&str> = Vec::new();
+        for (unit, runtime) in self.table.units.iter().zip(&*self.runtimes) {
+            if unit.forward.contains(&signal) && !runtime.removed {
+                let names = if matches!(runtime.state, State::Up { .. }) { &mut up } else { &mut not_up };
+                names.push(unit.name.as_str());
+            }
+        }
+
+        if up.is_empty() && not_up.is_empty() { None } else { Some(messages::forwards(&up, &not_up)) }
     }
 
     /// Whether a start request runs a unit that is `done` again. A job always runs again. Another unit does only if it
     /// needs no stop first, and if all units that are bound to it are down.
     fn runs_again(&self, id: UnitId) -> bool {
         let (Some(unit), Some(runtime)) = (self.unit(id), self.runtime(id)) else { return false };
-        let unbound =
+        let bound_are_down =
             || self.dependency_index.bound(id).iter().all(|bound| self.runtime(*bound).is_none_or(UnitRuntime::down));
-        runtime.state == State::Done && (unit.schedule.is_some() || !runtime.stops_when_done(unit) && unbound())
+        runtime.state == State::Done
+            && (unit.schedule.is_some() || (!runtime.stops_when_done(unit) && bound_are_down()))
     }
 
     /// Performs a request, or refuses it with a reason.

@@ -23,10 +23,10 @@ impl BitSet {
         }
         let Some(word) = self.words.get_mut(at) else { return };
         if *word == 0
-            && let (at, bit) = word_and_bit(at)
-            && let Some(used) = self.used.get_mut(at)
+            && let (used_at, used_bit) = word_and_bit(at)
+            && let Some(used) = self.used.get_mut(used_at)
         {
-            *used |= bit;
+            *used |= used_bit;
         }
         *word |= bit;
     }
@@ -36,10 +36,10 @@ impl BitSet {
         let Some(word) = self.words.get_mut(at) else { return };
         *word &= !bit;
         if *word == 0
-            && let (at, bit) = word_and_bit(at)
-            && let Some(used) = self.used.get_mut(at)
+            && let (used_at, used_bit) = word_and_bit(at)
+            && let Some(used) = self.used.get_mut(used_at)
         {
-            *used &= !bit;
+            *used &= !used_bit;
         }
     }
 
@@ -52,14 +52,14 @@ impl BitSet {
             return Some(first(at, word));
         }
         // Nothing is left in that word, so `used` is searched for the next word that is not empty.
-        let (mut at, bit) = word_and_bit(at + 1);
-        let mut used = self.used.get(at)? & !(bit - 1);
+        let (mut used_at, used_bit) = word_and_bit(at + 1);
+        let mut used = self.used.get(used_at)? & !(used_bit - 1);
         while used == 0 {
-            at += 1;
-            used = *self.used.get(at)?;
+            used_at += 1;
+            used = *self.used.get(used_at)?;
         }
-        let at = first(at, used);
-        self.words.get(at).map(|word| first(at, *word))
+        let word_at = first(used_at, used);
+        self.words.get(word_at).map(|word| first(word_at, *word))
     }
 
     pub fn clear(&mut self) {

@@ -300,9 +300,9 @@ impl Machine {
                 // A `logd` that is being restarted has to be back first, so that it reads the last lines of the units.
                 let is_not_restarting =
                     |runtime: &UnitRuntime| !matches!(runtime.state, State::Waiting | State::Stopping(_));
-                let all_are_down =
+                let may_sweep =
                     self.others_are_down() && (progress.forced || self.builtin_runtimes().all(is_not_restarting));
-                if all_are_down {
+                if may_sweep {
                     let signal = if progress.forced { Signal::KILL } else { Signal::TERM };
                     if progress.forced {
                         self.kill_cgroups();
@@ -314,7 +314,7 @@ impl Machine {
                     };
                     self.phase = NodePhase::Sweeping { progress, signal, due: true, until };
                 }
-                all_are_down
+                may_sweep
             }
             NodePhase::Sweeping { due: true, progress, signal, until } => {
                 self.phase = NodePhase::Sweeping { due: false, progress, signal, until };
@@ -365,7 +365,7 @@ impl Machine {
     pub fn leaves_group_to_sweep(&self, pid: Pid, signal: Signal) -> bool {
         let Some((id, Role::Main)) = self.owner(pid) else { return false };
         let Some(unit) = self.unit(id) else { return false };
-        let ends_with_main_process = unit.main || unit.supervisor.is_some() && unit.kill != Kill::Cgroup;
+        let ends_with_main_process = unit.main || (unit.supervisor.is_some() && unit.kill != Kill::Cgroup);
         ends_with_main_process && self.phase.stops_units() && self.stop_signal(id) == Some(signal)
     }
 
@@ -391,8 +391,8 @@ impl Machine {
         self.log(Level::Info, messages::down(progress.goal, now.since(progress.started)));
 
         let may_drain = progress.goal == Goal::Exit && !progress.hurried;
-        let drained = if may_drain { progress.until.min(now + MAX_LOG_DRAIN) } else { now };
-        self.phase = NodePhase::Logs { progress, killed: false, until: drained.max(now + FINAL_KILL_TIMEOUT) };
+        let drain_deadline = if may_drain { progress.until.min(now + MAX_LOG_DRAIN) } else { now };
+        self.phase = NodePhase::Logs { progress, killed: false, until: drain_deadline.max(now + FINAL_KILL_TIMEOUT) };
         self.queue.push_back(Action::CloseLogs);
     }
 
@@ -419,9 +419,9 @@ impl Machine {
         }
 
         // The next `logd` has yet to read what the units have written last.
-        let is_last = self.phase.stops_units() && self.others_are_down();
+        let only_logd_is_left = self.phase.stops_units() && self.others_are_down();
         match &mut self.phase {
-            NodePhase::Stopping(progress) if is_last => extend(&mut progress.until),
+            NodePhase::Stopping(progress) if only_logd_is_left => extend(&mut progress.until),
             NodePhase::Logs { until, .. } => extend(until),
             _ => {}
         }
@@ -432,7 +432,7 @@ impl Machine {
         let index = self.table.units.iter().rposition(|unit| unit.last)?;
         let is_signalled =
             matches!(self.runtimes.get(index)?.state, State::Stopping(Stop { step: StopStep::Signalled(_), .. }));
-        u16::try_from(index).ok().filter(|_| is_signalled).map(UnitId)
+        if is_signalled { u16::try_from(index).ok().map(UnitId) } else { None }
     }
 
     /// Ends the shutdown, and queues the last action.

@@ -273,7 +273,7 @@ impl Watchdog {
     /// The failure if the watchdog has expired at `now`.
     pub fn expired(&self, now: Time) -> Option<DownReason> {
         let span = if self.triggered { None } else { self.span };
-        self.until.filter(|until| now >= *until).map(|_| DownReason::Watchdog(span))
+        if now >= self.until? { Some(DownReason::Watchdog(span)) } else { None }
     }
 }
 

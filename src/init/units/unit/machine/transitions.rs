@@ -120,10 +120,10 @@ impl Machine {
             }
             State::Starting { pid: Some(_), .. } if !running => None,
             State::Starting { pid: Some(_), deadline } => {
-                let late = deadline.is_some_and(|limit| now >= limit);
-                let late = late.then(|| DownReason::StartTimeout(unit.start_timeout.unwrap_or_default()));
+                let is_late = deadline.is_some_and(|limit| now >= limit);
+                let timed_out = is_late.then(|| DownReason::StartTimeout(unit.start_timeout.unwrap_or_default()));
                 let slow = runtime.slow_at(unit).is_some_and(|at| now >= at);
-                let stop = late.or(runtime.watchdog.expired(now)).map(|why| Decision::Stop(Some(why)));
+                let stop = timed_out.or(runtime.watchdog.expired(now)).map(|why| Decision::Stop(Some(why)));
                 stop.or(slow.then_some(Decision::LogSlowStart))
             }
             State::Up { .. } if self.must_leave(id) => self.may_stop(id).then_some(Decision::Stop(None)),
@@ -133,12 +133,14 @@ impl Machine {
             }
             State::Up { .. } => {
                 let lingers = runtime.stopping_deadline.is_some_and(|until| now >= until);
-                let lingers = lingers.then_some(DownReason::Lingered(unit.stop_timeout));
-                let unhealthy = unit.health.as_ref().filter(|health| runtime.failed_probes >= health.fails);
-                let unhealthy = unhealthy
-                    .filter(|_| runtime.stopping_deadline.is_none())
-                    .map(|health| DownReason::Unhealthy(health.fails));
-                runtime.watchdog.expired(now).or(lingers).or(unhealthy).map(|why| Decision::Stop(Some(why)))
+                let lingered = lingers.then_some(DownReason::Lingered(unit.stop_timeout));
+                let unhealthy = match &unit.health {
+                    Some(health) if runtime.failed_probes >= health.fails && runtime.stopping_deadline.is_none() => {
+                        Some(DownReason::Unhealthy(health.fails))
+                    }
+                    _ => None,
+                };
+                runtime.watchdog.expired(now).or(lingered).or(unhealthy).map(|why| Decision::Stop(Some(why)))
             }
             State::Done if !(self.must_leave(id) && self.may_stop(id)) => None,
             State::Done if runtime.stops_when_done(unit) => Some(Decision::Stop(None)),
@@ -352,7 +354,7 @@ impl Machine {
 
         match (runs_stop_command, main) {
             (true, _) => self.queue.push_back(Action::Spawn { unit: id, role: Role::Stop }),
-            (false, Some(pid)) if missed_watchdog => self.signal_both(Target::Process(pid), Signal::ABRT),
+            (false, Some(pid)) if missed_watchdog => self.signal_and_continue(Target::Process(pid), Signal::ABRT),
             (false, Some(pid)) => self.signal_stop(now, id, pid),
             (false, None) if background => self.stop_background(now, id),
             (false, None) => self.finish_stop(now, id),
@@ -370,11 +372,11 @@ impl Machine {
             stop.deadline = now + timeout;
             stop.group_signalled = !matches!(target, Target::Process(_));
         }
-        self.signal_both(target, signal);
+        self.signal_and_continue(target, signal);
     }
 
     /// Sends `signal`, then SIGCONT.
-    fn signal_both(&mut self, target: Target, signal: Signal) {
+    fn signal_and_continue(&mut self, target: Target, signal: Signal) {
         for signal in [signal, Signal::CONT] {
             self.queue.push_back(Action::Signal { target, signal });
         }
@@ -423,9 +425,10 @@ impl Machine {
         let kills_cgroup = unit.kills_cgroup();
         let kills_group = unit.kill != Kill::Main && !unit.main;
         // The process group to scan for leftover processes, if any of them may still lack the stop signal.
-        let group = main
-            .map(|pid| runtime.group.unwrap_or(pid))
-            .filter(|_| kills_cgroup || (kills_group && !group_was_signalled));
+        let group = match main {
+            Some(pid) if kills_cgroup || (kills_group && !group_was_signalled) => Some(runtime.group.unwrap_or(pid)),
+            _ => None,
+        };
         let scope = if group_was_signalled { SignalScope::Others } else { SignalScope::All };
         if let State::Stopping(stop) = &mut runtime.state {
             // The scan below sends the stop signal to the rest of the group.
@@ -446,7 +449,7 @@ impl Machine {
         }
         if kills_cgroup && forced {
             self.queue.push_back(Action::KillCgroup { unit: id });
-        } else if let Some(group) = group.filter(|_| !forced) {
+        } else if !forced && let Some(group) = group {
             // Do not wait for the exit of the main process: if it is in uninterruptible sleep, that may never come.
             self.queue.push_back(Action::FindLeftovers { unit: id, group, scope });
         }

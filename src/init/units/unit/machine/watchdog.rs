@@ -40,7 +40,8 @@ impl Machine {
             all.filter(|(_, runtime)| has_extendable_deadline(runtime)).map(|(id, _)| id).collect();
         for id in to_extend {
             let Some((_, runtime)) = self.unit_mut(id) else { continue };
-            if !std::mem::replace(&mut runtime.deadline_extended, true) {
+            if !runtime.deadline_extended {
+                runtime.deadline_extended = true;
                 match &mut runtime.state {
                     State::Starting { deadline: Some(deadline), .. } => *deadline += span,
                     State::Waiting => runtime.wanted_since += span,

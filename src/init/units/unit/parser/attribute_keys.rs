@@ -89,12 +89,12 @@ fn octal<'a>(field: &mut Field<'a>, at: &'a Value<'a>, what: &str, max: u32) -> 
         }
         _ => field.text_at(at)?,
     };
-    let octal = written.bytes().all(|digit| (b'0'..=b'7').contains(&digit)) && (1..=4).contains(&written.len());
-    let read = u32::from_str_radix(written, 8).ok().filter(|number| octal && *number <= max);
-    if read.is_none() {
+    let is_octal = written.bytes().all(|digit| (b'0'..=b'7').contains(&digit)) && (1..=4).contains(&written.len());
+    let parsed = u32::from_str_radix(written, 8).ok().filter(|number| is_octal && *number <= max);
+    if parsed.is_none() {
         field.reject(at, format!("{} is not a {what}", quoted(written)));
     }
-    read
+    parsed
 }
 
 /// Parses an absolute path.
@@ -159,14 +159,12 @@ pub fn rlimits(field: &mut Field<'_>, draft: &mut Draft) {
             continue;
         };
 
-        let text = value.get_ref().as_str();
-        let bounds = match text.and_then(|text| text.split_once(':')) {
-            Some((soft, hard)) => bound(soft).zip(bound(hard)),
-            None => match text {
-                Some(text) => bound(text),
-                None => integer(value),
+        let bounds: Option<(u64, u64)> = match value.get_ref().as_str() {
+            Some(text) => {
+                let (soft, hard) = text.split_once(':').unwrap_or((text, text));
+                bound(soft).zip(bound(hard))
             }
-            .map(|both| (both, both)),
+            None => integer::<u64>(value).map(|both| (both, both)),
         };
 
         match bounds {

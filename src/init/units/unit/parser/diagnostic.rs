@@ -48,16 +48,19 @@ pub struct RawDiagnostic {
 pub fn located(files: &[(String, String)], mut found: Vec<RawDiagnostic>) -> Vec<Diagnostic> {
     found.sort_unstable();
     found.dedup();
-    // The index of the file of the previous error, and the offsets of that file's lines.
-    let mut starts: (usize, Vec<usize>) = (usize::MAX, Vec::new());
+
+    // The offsets of the lines are computed once for each file.
+    let mut current_file = None;
+    let mut starts: Vec<usize> = Vec::new();
     let mut mistakes = Vec::with_capacity(found.len());
     for RawDiagnostic { position, text, suggestion } in found {
         let Some((name, content)) = files.get(position.file) else { continue };
-        if starts.0 != position.file {
-            starts = (position.file, line_starts(content));
+        if current_file != Some(position.file) {
+            current_file = Some(position.file);
+            starts = line_starts(content);
         }
-        let line = starts.1.partition_point(|start| *start <= position.byte);
-        let start = starts.1.get(line.saturating_sub(1)).copied().unwrap_or(0);
+        let line = starts.partition_point(|start| *start <= position.byte);
+        let start = starts.get(line.saturating_sub(1)).copied().unwrap_or(0);
         let column = content.get(start..position.byte).map_or(0, |before| before.chars().count());
         mistakes.push(Diagnostic { file: name.clone(), line, column: column + 1, text, suggestion });
     }

@@ -132,10 +132,9 @@ impl Draft {
 
         // Non-root units do not inherit this variable by default, so `pass-env` may name it without `clear-env`.
         let is_withheld_by_default = |name: &String| name == AUTH_KEY_VARIABLE && !attributes.is_root();
-        if self.key_positions.contains_key("pass-env")
-            && !attributes.clear_env
-            && (attributes.pass_env.is_empty() || !attributes.pass_env.iter().all(is_withheld_by_default))
-        {
+        let names_only_withheld =
+            !attributes.pass_env.is_empty() && attributes.pass_env.iter().all(is_withheld_by_default);
+        if self.key_positions.contains_key("pass-env") && !attributes.clear_env && !names_only_withheld {
             self.refuse(
                 found,
                 "pass-env",
@@ -170,7 +169,11 @@ impl Draft {
                 self.refuse(found, "rewrite", &cause, &next);
             }
         }
-        let Some(rule) = self.unit.give_up.filter(|_| !self.unit.counts_failed_runs()) else { return };
+
+        if self.unit.counts_failed_runs() {
+            return;
+        }
+        let Some(rule) = self.unit.give_up else { return };
         let min_duration = rule.min_duration(self.unit.backoff);
         if min_duration > rule.within {
             let cause = format!(

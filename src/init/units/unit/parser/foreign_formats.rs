@@ -32,25 +32,26 @@ const SIGNATURES: &[(&str, &str, &str)] = &[
 /// The kind of the file `text`, if a line shows it. Only called for a text that is not a unit table.
 pub(crate) fn detect_format(text: &str) -> Option<ForeignFormat> {
     let mut byte = 0;
-    let mut first = true;
+    let mut is_at_top = true;
     for line in text.split_inclusive('\n') {
         let trimmed = line.trim_end();
         if trimmed.starts_with("[unit") {
             return None;
         }
 
-        // These signatures only count in the first line that is neither empty nor a comment.
-        let applies_here = |signature: &str| first || !matches!(signature, "#!" | "{" | "FROM ");
+        // `#!`, `{` and `FROM ` only count in the first line that is neither empty nor a comment.
+        let applies_here = |signature: &str| is_at_top || !matches!(signature, "#!" | "{" | "FROM ");
         // Timers and sockets begin with `[Unit]`, too, so the section of their type decides.
-        let is_typed = |line: &&str| ["[Timer]", "[Socket]"].contains(&line.trim_end());
-        let trimmed = if trimmed == "[Unit]" { text.lines().find(is_typed).unwrap_or(trimmed) } else { trimmed };
+        let is_timer_or_socket = |line: &&str| ["[Timer]", "[Socket]"].contains(&line.trim_end());
+        let trimmed =
+            if trimmed == "[Unit]" { text.lines().find(is_timer_or_socket).unwrap_or(trimmed) } else { trimmed };
         if let Some((_, what, next)) =
             SIGNATURES.iter().find(|(signature, ..)| applies_here(signature) && trimmed.starts_with(signature))
         {
             return Some(ForeignFormat { what, next, byte });
         }
 
-        first &= trimmed.is_empty() || (trimmed.starts_with('#') && !trimmed.starts_with("#!"));
+        is_at_top &= trimmed.is_empty() || (trimmed.starts_with('#') && !trimmed.starts_with("#!"));
         byte += line.len();
     }
 
@@ -78,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn other_programs_files_are_known_by_a_line() {
+    fn foreign_formats_are_detected_with_their_offset() {
         for (text, what, byte) in [
             ("# x\n[Unit]\nDescription=Web\n", Some(SYSTEMD), 4),
             ("[Service]\r\nExecStart=/web\r\n", Some(SYSTEMD), 0),

@@ -122,10 +122,9 @@ impl Parser {
         errors.sort_by_key(|error| error.span().map_or(0, |span| span.start));
 
         // Errors in units and keys are collected apart, so that those caused by a syntax error can be dropped below.
-        let mut content_errors = Vec::new();
-        std::mem::swap(&mut content_errors, &mut self.found);
+        let earlier_errors = std::mem::take(&mut self.found);
         self.root(number, root.get_ref());
-        std::mem::swap(&mut content_errors, &mut self.found);
+        let mut content_errors = std::mem::replace(&mut self.found, earlier_errors);
 
         let starts = line_starts(text);
         let line = |byte: usize| starts.partition_point(|start| *start <= byte);
@@ -167,7 +166,7 @@ impl Parser {
         self.found.append(&mut content_errors);
 
         let has_errors = self.found.iter().any(|found| found.position.file == number);
-        if let Some(ForeignFormat { what, next, byte }) = if has_errors { detect_format(text) } else { None } {
+        if has_errors && let Some(ForeignFormat { what, next, byte }) = detect_format(text) {
             // All other errors in the file follow from this one.
             self.broken = true;
             self.found.retain(|found| found.position.file != number);
@@ -288,11 +287,11 @@ impl Parser {
             self.report(other.name_position, text, "choose another name");
         }
 
-        for draft in if self.broken { &[] } else { drafts.as_slice() } {
-            self.check_exec(draft, &names);
-            self.check_references(draft, &names, &index, &jobs);
-        }
         if !self.broken {
+            for draft in &drafts {
+                self.check_exec(draft, &names);
+                self.check_references(draft, &names, &index, &jobs);
+            }
             self.check_cycles(&drafts, &names, &index);
         }
 
@@ -315,9 +314,11 @@ impl Parser {
         let others = names.iter().map(String::as_str).filter(|other| other != name);
         // In a later file, a unit without `exec` is probably meant to change an earlier unit, whose name is misspelt.
         // That cannot be so in the first file.
-        let next = match self.meant(name, others).filter(|_| draft.name_position.file > 0) {
-            Some(near) => format!("did you mean unit {near}? Else write exec = [\"prog\", \"arg\"]"),
-            None => "write exec = [\"prog\", \"arg\"]".to_owned(),
+        let next = match self.meant(name, others) {
+            Some(near) if draft.name_position.file > 0 => {
+                format!("did you mean unit {near}? Else write exec = [\"prog\", \"arg\"]")
+            }
+            _ => "write exec = [\"prog\", \"arg\"]".to_owned(),
         };
         self.report(draft.name_position, format!("unable to read unit {name}: it has no exec"), next);
     }
@@ -374,7 +375,7 @@ impl Parser {
     /// The name of the unit that was probably meant. After [`MAX_ERRORS`] errors there are no more suggestions,
     /// because each word is compared with every name.
     fn meant<'a>(&self, word: &str, names: impl Iterator<Item = &'a str>) -> Option<&'a str> {
-        (self.found.len() < MAX_ERRORS).then(|| nearest(word, names)).flatten()
+        if self.found.len() < MAX_ERRORS { nearest(word, names) } else { None }
     }
 
     /// Reports an error, with a suggestion.

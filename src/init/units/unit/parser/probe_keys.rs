@@ -20,7 +20,7 @@ const DEFAULT_HEALTH_INTERVAL: Duration = Duration::from_secs(10);
 /// Parses `ready`: a word, or a table with a probe.
 pub(crate) fn ready(field: &mut Field<'_>, draft: &mut Draft) {
     if let DeValue::Table(parts) = field.value.get_ref() {
-        if let Some(probe) = probe(field, parts, Probe::default(), None) {
+        if let Some(probe) = parse_probe(field, parts, Probe::default(), None) {
             draft.unit.ready = Ready::Probe(probe);
         }
         return;
@@ -45,15 +45,15 @@ pub(crate) fn ready(field: &mut Field<'_>, draft: &mut Draft) {
 pub(crate) fn health(field: &mut Field<'_>, draft: &mut Draft) {
     let DeValue::Table(parts) = field.value.get_ref() else { return field.wrong(field.value) };
     let mut fails = 3;
-    if let Some(probe) =
-        probe(field, parts, Probe { every: DEFAULT_HEALTH_INTERVAL, ..Probe::default() }, Some(&mut fails))
-    {
+    let defaults = Probe { every: DEFAULT_HEALTH_INTERVAL, ..Probe::default() };
+    if let Some(probe) = parse_probe(field, parts, defaults, Some(&mut fails)) {
         draft.unit.health = Some(Health { probe, fails });
     }
 }
 
-/// Parses a table with a probe. `defaults` fills in missing keys. Only `health` has `fails`.
-fn probe<'a>(
+/// Parses a table with a probe. `defaults` fills in missing keys. The key `fails` is stored in `fails`;
+/// if that is `None`, as for `ready`, the key is refused.
+fn parse_probe<'a>(
     field: &mut Field<'a>,
     parts: &'a DeTable<'a>,
     defaults: Probe,

@@ -173,8 +173,11 @@ pub fn reload_signal(field: &mut Field<'_>, draft: &mut Draft) {
 pub(crate) fn signal_named(field: &mut Field<'_>, at: &Value<'_>, name: &str) -> Option<Signal> {
     let signal = signal::parse(name);
     if signal.is_none() {
-        let bare = name.get(3..).filter(|_| name.get(..3).is_some_and(|sig| sig.eq_ignore_ascii_case("SIG")));
-        let next = suggest::meant(bare.unwrap_or(name), signal::names(), || {
+        let bare = match name.split_at_checked("SIG".len()) {
+            Some((prefix, rest)) if prefix.eq_ignore_ascii_case("SIG") => rest,
+            _ => name,
+        };
+        let next = suggest::meant(bare, signal::names(), || {
             "write a name such as \"TERM\", \"SIGINT\" or \"RTMIN+3\"".to_owned()
         });
         field.refuse(at, format!("{} is not a signal", quoted(name)), next);

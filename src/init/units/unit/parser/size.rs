@@ -6,8 +6,9 @@ pub const SYNTAX_HINT: &str = "a whole number and K, M or G, such as \"4M\"";
 /// Parses a size: `64K`, `4M`, `1G` (K is 1,024 bytes), also as `4m`, `4MB` and `4MiB`, which mean the same in compose
 /// files and in supervisord. `None` for any other text.
 pub fn parse(text: &str) -> Option<u64> {
-    let (number, unit) = text.split_at_checked(text.bytes().take_while(u8::is_ascii_digit).count())?;
-    let (unit, rest) = unit.split_at_checked(1)?;
+    let digit_count = text.bytes().take_while(u8::is_ascii_digit).count();
+    let (number, suffix) = text.split_at_checked(digit_count)?;
+    let (unit, rest) = suffix.split_at_checked(1)?;
     if !["", "B", "iB"].iter().any(|ending| rest.eq_ignore_ascii_case(ending)) {
         return None;
     }
@@ -25,7 +26,7 @@ mod tests {
     use super::parse;
 
     #[test]
-    fn what_a_person_writes() {
+    fn sizes_need_a_whole_number_and_a_unit() {
         assert_eq!(parse("64K"), Some(65_536));
         assert_eq!(parse("4M"), Some(4 << 20));
         assert_eq!(parse("1G"), Some(1 << 30));

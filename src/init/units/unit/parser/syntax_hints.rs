@@ -11,7 +11,8 @@ pub(crate) fn meant(line: &str) -> Option<String> {
     if let Some(advice) = lookalike(line) {
         return Some(advice.to_owned());
     }
-    let value = line.split_once('=')?.1.split('#').next()?.trim();
+    let (_, value_and_comment) = line.split_once('=')?;
+    let value = value_and_comment.split('#').next()?.trim();
     match value.to_ascii_lowercase().as_str() {
         "" => None,
         "yes" | "on" | "true" => Some("write true".to_owned()),
@@ -37,7 +38,9 @@ pub(crate) fn repeated(lines: &[&str], number: usize) -> Option<(String, String)
     let own_table = before.iter().rev().find_map(|line| header(line));
     let mut table = None;
     let first = before.iter().position(|line| {
-        table = header(line).or_else(|| table.take());
+        if let Some(opened) = header(line) {
+            table = Some(opened);
+        }
         table == own_table && key(line).as_ref() == Some(&name)
     })?;
     Some((format!("{} is there twice", quoted(&name)), format!("keep this one or that of line {}", first + 1)))

@@ -121,15 +121,15 @@ impl<'a> Field<'a> {
     pub fn argv(&mut self) -> Option<Vec<String>> {
         if self.value.get_ref().is_str() {
             let next = match shell_line_to_argv(self.text()?) {
-                Some(quoted) => format!("write a list: {} = [{}]", self.key.name, quoted.join(", ")),
+                Some(literals) => format!("write a list: {} = [{}]", self.key.name, literals.join(", ")),
                 None => "write a list of the program and its arguments".to_owned(),
             };
             self.refuse(self.value, "it is one text, and no shell will split it", next);
             return None;
         }
 
-        let quoted = self.texts()?;
-        match quoted.first() {
+        let words = self.texts()?;
+        match words.first() {
             None => {
                 self.refuse(self.value, "the list is empty", "write the program and its arguments");
                 None
@@ -138,7 +138,7 @@ impl<'a> Field<'a> {
                 self.refuse(at, "the program's name is empty", "write the program and its arguments");
                 None
             }
-            Some(_) => Some(quoted.into_iter().map(|(word, _)| word.to_owned()).collect()),
+            Some(_) => Some(words.into_iter().map(|(word, _)| word.to_owned()).collect()),
         }
     }
 

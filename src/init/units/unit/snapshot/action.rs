@@ -27,13 +27,15 @@ impl Record for Action {
             Action::Halt(_) => "halt",
         };
 
+        // When reading, the word selects the variant. Its fields are placeholders until the `match` below reads them.
         if let Some(read) = codec.tag("is", word) {
             let unit = UnitId::default();
+            let pid = Pid::default();
             let group = Pid::default();
             let signal = Signal::default();
             *self = match read {
                 "spawn" => Action::Spawn { unit, role: Role::default() },
-                "signal" => Action::Signal { target: Target::Process(group), signal },
+                "signal" => Action::Signal { target: Target::Process(pid), signal },
                 "signal-group" => Action::Signal { target: Target::Group(group), signal },
                 "kill-cgroup" => Action::KillCgroup { unit },
                 "look" => Action::FindLeftovers { unit, group, scope: SignalScope::default() },
@@ -99,7 +101,7 @@ mod tests {
     use crate::unit::snapshot::codec::{Codec, parse};
 
     #[test]
-    fn each_target_of_a_signal_comes_back() {
+    fn each_signal_target_survives_a_round_trip() {
         let pid = Pid(7);
         let group = Pid(5);
         let units = Table::default();

@@ -92,7 +92,7 @@ mod tests {
     use crate::unit::snapshot::codec::{Codec, parse};
 
     #[test]
-    fn every_key_comes_back() {
+    fn every_attribute_survives_a_round_trip() {
         let text = r#"
             [unit.all]
             exec = ["a"]

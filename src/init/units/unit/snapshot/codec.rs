@@ -203,7 +203,7 @@ impl<'a> Codec<'a> {
     pub fn command(&mut self, key: &str, command: &mut Option<Vec<String>>) {
         let mut argv = command.take().unwrap_or_default();
         self.scalars(key, "word", &mut argv);
-        *command = Some(argv).filter(|argv| !argv.is_empty());
+        *command = if argv.is_empty() { None } else { Some(argv) };
     }
 
     /// Writes or reads a list. `visit` does that for each item.
@@ -279,9 +279,10 @@ impl<'a> Codec<'a> {
     /// Writes `key`, and returns the output for its value; `None` if the TOML table is being read.
     fn begin(&mut self, key: &str) -> Option<&mut String> {
         let Direction::Write { out, line, first } = &mut self.direction else { return None };
-        if !std::mem::take(first) && !*line {
+        if !*first && !*line {
             out.push(',');
         }
+        *first = false;
         push_word(key, out);
         out.push('=');
         Some(out)
@@ -300,10 +301,10 @@ impl<'a> Codec<'a> {
 /// # Errors
 /// If the TOML table is invalid.
 pub fn parse<T: Record>(text: &str, table: &Table) -> Result<T, String> {
-    let codec = DeTable::parse(text).map_err(|error| error.message().to_owned())?;
+    let document = DeTable::parse(text).map_err(|error| error.message().to_owned())?;
     let mut part = T::default();
     let mut refusal = None;
-    part.visit(&mut Codec::read(codec.get_ref(), "the page", &mut refusal, table));
+    part.visit(&mut Codec::read(document.get_ref(), "the page", &mut refusal, table));
     refusal.map_or(Ok(part), Err)
 }
 

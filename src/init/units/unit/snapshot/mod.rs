@@ -37,7 +37,8 @@ const MERGED_TABLES: [&str; 2] = ["unit", "process"];
 impl Machine {
     /// Appends a complete snapshot to `out`. The caller may append sections of its own.
     pub fn write(&mut self, out: &mut String) {
-        Codec::write(out, &self.table).required("version", &mut { VERSION });
+        let mut version = VERSION;
+        Codec::write(out, &self.table).required("version", &mut version);
         self.write_units(true, out);
     }
 
@@ -252,7 +253,7 @@ impl Machine {
     /// The processes that were requested by an action, but not confirmed. If PID 1 had an internal error, it was
     /// probably forking one of them.
     pub fn unconfirmed_spawns(&self) -> Vec<(UnitId, Role)> {
-        let requested = |(id, runtime): (UnitId, &UnitRuntime)| match &runtime.state {
+        let requested_process = |(id, runtime): (UnitId, &UnitRuntime)| match &runtime.state {
             State::Starting { pid: None, .. } => Some((id, Role::Main)),
             State::Stopping(Stop { step: StopStep::Command(None), .. }) => Some((id, Role::Stop)),
             State::Stopping(Stop { step: StopStep::Finish(None), .. }) => Some((id, Role::Finish)),
@@ -268,14 +269,15 @@ impl Machine {
             | State::Failed(_) => None,
         };
 
-        let queued = |(unit, role): &(UnitId, Role)| self.queue.contains(&Action::Spawn { unit: *unit, role: *role });
-        let probed =
+        let is_queued =
+            |(unit, role): &(UnitId, Role)| self.queue.contains(&Action::Spawn { unit: *unit, role: *role });
+        let requested_probe =
             |(id, runtime): (UnitId, &UnitRuntime)| (runtime.probing == Probing::Asked).then_some((id, Role::Probe));
         let runtimes = || (0..=u16::MAX).map(UnitId).zip(&*self.runtimes);
         runtimes()
-            .filter_map(requested)
-            .chain(runtimes().filter_map(probed))
-            .filter(|requested| !queued(requested))
+            .filter_map(requested_process)
+            .chain(runtimes().filter_map(requested_probe))
+            .filter(|spawn| !is_queued(spawn))
             .collect()
     }
 
@@ -359,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn it_comes_back_as_it_was() {
+    fn a_machine_survives_a_round_trip() {
         let text = written(&mut machine());
         assert_eq!(written(&mut read(&text).unwrap()), text);
         assert!(text.contains("[unit.\"a.b\"]\nstate={is=\"waiting\"}\n"), "{text}");
@@ -404,7 +406,7 @@ mod tests {
     }
 
     #[test]
-    fn additions_make_what_they_were_added_to_as_it_is_now() {
+    fn a_snapshot_with_its_deltas_restores_the_current_state() {
         let mut machine = machine();
         let mut text = written(&mut machine);
         machine.snapshot_saved();
@@ -427,7 +429,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_newer_program_says_besides_is_passed_over() {
+    fn unknown_entries_of_a_newer_program_are_ignored() {
         let text = written(&mut machine());
         let newer = text.replace("wanted=true\n", "wanted=true\nmood=\"fine\"\n").replace("pid=7", "pid=7,x=1");
         assert!(newer.contains("mood"), "{newer}");
@@ -436,7 +438,7 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_is_refused() {
+    fn invalid_snapshots_are_refused_with_their_cause() {
         let text = written(&mut machine());
         for (from, to, why) in [
             ("version=2", "version=3", "it is of version 3, and this program reads version 2"),

@@ -184,7 +184,7 @@ mod tests {
     use crate::unit::table::Table;
 
     #[test]
-    fn a_service_that_lingered_is_known_to_programs_that_know_watchdogs_alone() {
+    fn lingered_and_unhealthy_are_tagged_as_watchdog_for_older_programs() {
         let lingered = DownReason::Lingered(Duration::from_secs(2));
         for mut before in [lingered, DownReason::Unhealthy(3), DownReason::Watchdog(Some(Duration::from_secs(3)))] {
             let mut text = String::new();

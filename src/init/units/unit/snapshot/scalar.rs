@@ -37,6 +37,7 @@ fn ascii(byte: u8) -> char {
 /// That includes DEL and the C1 controls, because the text is also shown on terminals.
 pub fn quote(text: &str, out: &mut String) {
     out.push('"');
+    // Printable ASCII, except the quote and the backslash.
     let plain = |byte: u8| matches!(byte, b' ' | b'!' | b'#'..=b'[' | b']'..=b'~');
     if text.bytes().all(plain) {
         push_word(text, out);

@@ -259,7 +259,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_lists_count_as_the_kernel_does() {
+    fn resources_and_capabilities_have_the_kernels_numbers() {
         let resource = |name| RESOURCES.iter().position(|known| *known == name).unwrap() as u32;
         assert_eq!(resource("nofile"), libc::RLIMIT_NOFILE);
         assert_eq!(resource("as"), libc::RLIMIT_AS);

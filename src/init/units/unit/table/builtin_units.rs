@@ -32,7 +32,7 @@ impl Table {
     /// Appends the units `names`, which are no longer in the table. Each is taken from the first table of `old_tables`
     /// that has it. They keep their references to units of the new table, and to one another.
     pub fn with_removed(mut self, names: &[String], old_tables: &[Table]) -> Table {
-        let first = self.units.len();
+        let first_removed = self.units.len();
         let find = |name: &String| {
             old_tables.iter().find_map(|table| Some((table, table.units.iter().find(|unit| unit.name == *name)?)))
         };
@@ -42,9 +42,13 @@ impl Table {
         }
         let ids: BTreeMap<String, UnitId> =
             self.units.iter().map(|unit| unit.name.clone()).zip((0u16..).map(UnitId)).collect();
-        for (unit, found) in self.units.iter_mut().skip(first).zip(found) {
+        for (unit, found) in self.units.iter_mut().skip(first_removed).zip(found) {
             // An id refers to the old table. It is translated by the name of the unit.
-            unit.renumber(|id| ids.get(&found?.0.units.get(id.index())?.name).copied());
+            unit.renumber(|id| {
+                let (old_table, _) = found?;
+                let name = &old_table.units.get(id.index())?.name;
+                ids.get(name).copied()
+            });
         }
         self
     }
@@ -95,7 +99,7 @@ mod tests {
     use crate::unit::table::{Restart, Table, Unit};
 
     #[test]
-    fn main_waits_for_what_is_enabled() {
+    fn main_wants_the_enabled_units_except_logd() {
         let mut off = Unit::new("off", vec!["x".to_owned()]);
         off.enabled = false;
         let table = Table { units: vec![Unit::new("a", vec!["x".to_owned()]), off] };

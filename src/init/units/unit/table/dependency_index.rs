@@ -27,11 +27,11 @@ impl DependencyIndex {
         };
 
         for (id, unit) in numbered(table) {
-            for on in edges(unit) {
-                push(&mut dependency_index.dependents, on, id);
+            for dependency in edges(unit) {
+                push(&mut dependency_index.dependents, dependency, id);
             }
-            for on in &unit.binds {
-                push(&mut dependency_index.bound, *on, id);
+            for dependency in &unit.binds {
+                push(&mut dependency_index.bound, *dependency, id);
             }
         }
 

@@ -56,13 +56,14 @@ impl Difference {
 /// PID 1 adds itself are left out.
 pub fn difference(old: &Table, new: &Table) -> Vec<Difference> {
     let is_builtin = |unit: &&Unit| unit.main || unit.last;
-    let before = old.index();
-    let after = new.index();
+    let old_index = old.index();
+    let new_index = new.index();
     let kept = new.units.iter().filter(|unit| !is_builtin(unit)).map(|unit| {
-        let before = before.get(unit.name.as_str()).and_then(|at| old.units.get(*at)).filter(|unit| !is_builtin(unit));
+        let before =
+            old_index.get(unit.name.as_str()).and_then(|at| old.units.get(*at)).filter(|unit| !is_builtin(unit));
         before.map_or_else(|| without_keys(unit, ReloadEffect::Added), |before| between(old, before, new, unit))
     });
-    let gone = old.units.iter().filter(|unit| !is_builtin(unit) && !after.contains_key(unit.name.as_str()));
+    let gone = old.units.iter().filter(|unit| !is_builtin(unit) && !new_index.contains_key(unit.name.as_str()));
     kept.chain(gone.map(|unit| without_keys(unit, ReloadEffect::Removed))).collect()
 }
 
@@ -172,7 +173,7 @@ fn compare(found: &mut Difference, old_table: &Table, old: &Unit, new_table: &Ta
     found.compare("notify-from", InPlace, notify_from, &new.notify_from);
     found.compare("watchdog", Restart, watchdog, &new.watchdog);
     found.compare("env", Restart, env, &new.env);
-    process(found, attributes, &new.attributes);
+    compare_attributes(found, attributes, &new.attributes);
 
     // `logd` applies a new size or number of files. The stdout of a running process cannot be changed.
     let goes_to_logd = |log: &Log| matches!(log, Log::File { .. });
@@ -193,17 +194,19 @@ fn compare(found: &mut Difference, old_table: &Table, old: &Unit, new_table: &Ta
 }
 
 /// Compares the keys that are applied between fork and exec. All of them need a restart.
-fn process(found: &mut Difference, old: &Attributes, new: &Attributes) {
+fn compare_attributes(found: &mut Difference, old: &Attributes, new: &Attributes) {
     use KeyEffect::Restart;
     for attribute in ATTRIBUTES.iter().filter(|attribute| attribute.key != "cgroup") {
-        // Comparing with `false` records the key exactly if it differs.
-        found.compare(attribute.key, Restart, &false, &(attribute.differs)(old, new));
+        if (attribute.differs)(old, new) {
+            found.keys.push(attribute.key);
+            found.stale = true;
+        }
     }
-    let set = |settings: &[Setting], knob: Knob| -> Option<String> {
+    let value_of = |settings: &[Setting], knob: Knob| -> Option<String> {
         settings.iter().find(|setting| setting.knob == knob).map(|setting| setting.text.clone())
     };
     for knob in Knob::ALL {
-        found.compare(knob.word(), Restart, &set(&old.cgroup, *knob), &set(&new.cgroup, *knob));
+        found.compare(knob.word(), Restart, &value_of(&old.cgroup, *knob), &value_of(&new.cgroup, *knob));
     }
 }
 
@@ -290,7 +293,7 @@ mod tests {
     ];
 
     #[test]
-    fn every_key_is_seen_to_change() {
+    fn a_change_of_any_key_is_detected() {
         for key in KEYS {
             let other = OTHER.iter().find(|(name, ..)| *name == key.name);
             let (_, text, stale) = other.unwrap_or_else(|| panic!("{} has no other value here", key.name));
@@ -333,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn own_units_are_left_out() {
+    fn builtin_units_are_left_out() {
         let own = |table: Table| table.with_logd(vec!["logd".to_owned()]).with_main(vec!["sh".to_owned()]);
         let plain = || table("[unit.a]\nexec = [\"a\"]\n");
         let all = difference(&own(plain()), &plain());

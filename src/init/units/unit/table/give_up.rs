@@ -59,8 +59,10 @@ impl GiveUp {
     /// Replaces the defaults of `after` and `within` for a job that is not retried; the argument tells which of the two
     /// the table sets. A job that runs once a day would never reach the limit with the defaults of a service.
     pub(crate) fn for_runs(self, (has_after, has_within): (bool, bool)) -> GiveUp {
-        let after = if has_after || self.then == GiveUpAction::Stay { self.after } else { 1 };
-        GiveUp { after, within: if has_within { self.within } else { IN_A_ROW }, ..self }
+        let shuts_node_down = self.then != GiveUpAction::Stay;
+        let after = if shuts_node_down && !has_after { 1 } else { self.after };
+        let within = if has_within { self.within } else { IN_A_ROW };
+        GiveUp { after, within, ..self }
     }
 
     /// The shortest time in which a unit with this backoff can fail `after` times. The first restart of a unit that was
@@ -122,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn the_soonest_end_of_ten_failures() {
+    fn min_duration_sums_the_backoff_delays_less_the_jitter() {
         let rule = GiveUp::default();
         // 0.5 + 1 + 2 + 4 + 8 + 16 + 30 + 30 s, less an eighth.
         assert_eq!(rule.min_duration(Backoff::default()), Duration::from_millis(91_500) * 7 / 8);

@@ -27,8 +27,8 @@ pub fn order(after: &[Vec<usize>]) -> Result<Vec<usize>, Vec<Vec<usize>>> {
     }
 }
 
-/// Whether no node has to wait for this one: it is settled, or out of range.
-fn does_not_block(settled: &[bool], number: usize) -> bool {
+/// Whether the node is settled. A node out of range counts as settled, so that it blocks no other.
+fn is_settled(settled: &[bool], number: usize) -> bool {
     settled.get(number).copied().unwrap_or(true)
 }
 
@@ -36,11 +36,11 @@ fn does_not_block(settled: &[bool], number: usize) -> bool {
 fn settle(after: &[Vec<usize>], settled: &mut [bool], order: &mut Vec<usize>) {
     let mut first = 0;
     loop {
-        while first < after.len() && does_not_block(settled, first) {
+        while first < after.len() && is_settled(settled, first) {
             first += 1;
         }
         let ready = after.iter().enumerate().skip(first).find(|(number, before)| {
-            !does_not_block(settled, *number) && before.iter().all(|other| does_not_block(settled, *other))
+            !is_settled(settled, *number) && before.iter().all(|other| is_settled(settled, *other))
         });
         let Some((number, _)) = ready else { return };
         if let Some(mark) = settled.get_mut(number) {
@@ -63,7 +63,7 @@ fn find_cycle(after: &[Vec<usize>], settled: &[bool]) -> Option<Vec<usize>> {
             return Some(cycle);
         }
         path.push(number);
-        number = after.get(number)?.iter().copied().find(|other| !does_not_block(settled, *other))?;
+        number = after.get(number)?.iter().copied().find(|other| !is_settled(settled, *other))?;
     }
 }
 
@@ -72,13 +72,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn as_given_where_nothing_is_asked() {
+    fn dependencies_come_first_and_otherwise_the_smaller_node() {
         assert_eq!(order(&[]), Ok(vec![]));
         assert_eq!(order(&[vec![], vec![], vec![]]), Ok(vec![0, 1, 2]));
         assert_eq!(order(&[vec![2], vec![], vec![]]), Ok(vec![1, 2, 0]));
         assert_eq!(order(&[vec![1, 2], vec![3], vec![3], vec![]]), Ok(vec![3, 1, 2, 0]));
     }
 
+    /// Each cycle is reported once, beginning with its smallest node.
     #[test]
     fn every_cycle_once() {
         assert_eq!(order(&[vec![0]]), Err(vec![vec![0]]));

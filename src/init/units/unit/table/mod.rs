@@ -19,7 +19,7 @@ use std::time::Duration;
 use super::named_enum::named;
 use super::{Attributes, GiveUp, Health, Log, Ready, Supervisor};
 use base::signal::Signal;
-use cgroup::{Knob, Setting};
+use cgroup::Knob;
 pub use give_up::Backoff;
 
 /// The unit table of a node of a cluster, for nodes that have no table of their own.
@@ -289,15 +289,20 @@ pub struct UnenforcedLimits {
 
 /// The limits of enabled units in `table` whose knobs are missing in `knobs`; `None` if there are none.
 pub fn unenforced_limits(table: &Table, knobs: &[Knob]) -> Option<UnenforcedLimits> {
-    let missing = |setting: &&Setting| !knobs.contains(&setting.knob);
-    let units =
-        table.units.iter().filter(|unit| unit.enabled && unit.attributes.cgroup.iter().any(|one| missing(&one)));
-    let units: Vec<&Unit> = units.collect();
-    let keys = units.iter().flat_map(|unit| unit.attributes.cgroup.iter().filter(missing)).map(|setting| setting.knob);
-    let keys: BTreeSet<Knob> = keys.collect();
-    let joined = |names: Vec<&str>| names.join(", ");
-    (!units.is_empty()).then(|| UnenforcedLimits {
-        units: joined(units.iter().map(|unit| unit.name.as_str()).collect()),
-        keys: joined(keys.into_iter().map(Knob::word).collect()),
-    })
+    let mut units: Vec<&str> = Vec::new();
+    let mut missing: BTreeSet<Knob> = BTreeSet::new();
+    for unit in table.units.iter().filter(|unit| unit.enabled) {
+        let is_missing = |knob: &Knob| !knobs.contains(knob);
+        let mut unenforced = unit.attributes.cgroup.iter().map(|setting| setting.knob).filter(is_missing).peekable();
+        if unenforced.peek().is_some() {
+            units.push(unit.name.as_str());
+            missing.extend(unenforced);
+        }
+    }
+    if units.is_empty() {
+        return None;
+    }
+
+    let keys: Vec<&str> = missing.into_iter().map(Knob::word).collect();
+    Some(UnenforcedLimits { units: units.join(", "), keys: keys.join(", ") })
 }

@@ -6,8 +6,13 @@ use base::signal::{self, Signal};
 impl Unit {
     /// The signal that this unit gets when PID 1 gets `signal`; `None` if that is not in `forward`, or is dropped.
     pub fn passes(&self, signal: Signal) -> Option<Signal> {
-        let rule = self.rewrite.iter().find(|rule| rule.from == signal);
-        self.forward.contains(&signal).then_some(rule.map_or(Some(signal), |rule| rule.to)).flatten()
+        if !self.forward.contains(&signal) {
+            return None;
+        }
+        match self.rewrite.iter().find(|rule| rule.from == signal) {
+            Some(rule) => rule.to,
+            None => Some(signal),
+        }
     }
 }
 
@@ -17,7 +22,7 @@ pub(crate) fn pointless(unit: &Unit, from: Signal) -> Option<(String, String)> {
         return None;
     }
     let name = signal::name(from);
-    Some(if from == unit.stop_signal || from == Signal(15) {
+    Some(if from == unit.stop_signal || from == Signal::TERM {
         let next = format!("write stop-signal = \"NAME\" for what stops it, and no {name} here");
         (format!("{name} is not passed on to it: it is what PID 1 stops it with"), next)
     } else if signal::NEVER_FORWARDED.contains(&from.0) {
