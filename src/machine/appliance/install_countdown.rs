@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn the_owner_gets_thirty_seconds_in_one_piece() {
+    fn an_interruption_restarts_the_countdown_of_thirty_seconds() {
         let end = |is_ready: fn(u64) -> bool| {
             let mut countdown = Countdown::Waiting;
             (0..200).find(|now| {

@@ -25,11 +25,11 @@ impl Attachment {
     /// Decides by the path in sysfs of the disk or of its NVMe controller, and by the disk's attributes `removable` and
     /// `device/type`.
     pub fn of(device_path: &str, is_removable: bool, kind: Option<&str>) -> Attachment {
-        let passes = |start: &str| device_path.split('/').any(|part| part.starts_with(start));
+        let is_below = |start: &str| device_path.split('/').any(|part| part.starts_with(start));
         // An iSCSI disk is below its session.
-        let is_remote = passes("session") || passes("virtual");
+        let is_remote = is_below("session") || is_below("virtual");
 
-        if passes("usb") {
+        if is_below("usb") {
             Attachment::Usb
         } else if is_removable || kind == Some("SD") || is_remote {
             Attachment::Other
@@ -88,9 +88,10 @@ impl Boot<'_> {
         let lines = Vec::from_iter(self.refused.unwrap_or_default().lines());
         let Some((word, ids)) = lines.split_first() else { return false };
 
-        // Without ids on either side, the machines cannot be told apart, and the refusal applies.
         let is_here = self.machine_ids.iter().any(|id| ids.contains(&id.as_str()));
-        *word == permission.word() && (is_here || ids.is_empty() || self.machine_ids.is_empty())
+        // If the record or this machine has no ids, the machines cannot be told apart, and the refusal applies.
+        let lacks_ids = ids.is_empty() || self.machine_ids.is_empty();
+        *word == permission.word() && (is_here || lacks_ids)
     }
 }
 
@@ -313,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn no_node_and_none_of_two_is_chosen() {
+    fn a_disk_is_chosen_only_if_it_is_the_only_one_and_has_no_node() {
         let windows = disk(Contents::OtherSystem);
         let node = disk(Contents::Node);
         let refusal = |disks: &[Candidate]| {
@@ -329,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn no_disk_is_the_only_one_beside_a_controller_that_may_have_more() {
+    fn a_controller_that_may_hide_disks_prevents_the_choice() {
         let disks = [disk(Contents::Empty)];
         for (class, has_driver, remapped_nvme, expected) in [
             ("0x010601", true, 0, None),

@@ -79,8 +79,14 @@ impl Filter {
 
     /// The lines to log for a record, in the format of `dmesg`; `None` if it is left out.
     pub fn lines(&mut self, record: Record<'_>) -> Option<String> {
-        // A gap in the sequence counts as lost. A record that was handled before is left out.
-        self.lost = self.lost.saturating_add(record.sequence.checked_sub(self.next)?);
+        let was_handled = record.sequence < self.next;
+        if was_handled {
+            return None;
+        }
+
+        // A gap in the sequence counts as lost.
+        let skipped = record.sequence.saturating_sub(self.next);
+        self.lost = self.lost.saturating_add(skipped);
         self.next = record.sequence.saturating_add(1);
 
         let max_level = if record.time < self.booted { NOTICE } else { INFO };

@@ -42,6 +42,7 @@ pub struct Guid(pub u128);
 impl Guid {
     /// Makes a version 4 GUID from random bits.
     pub const fn from_random(bits: u128) -> Guid {
+        // The four bits at 76 are the version, and the two bits at 62 are the variant.
         let mask: u128 = 0xf << 76 | 0x3 << 62;
         let version_and_variant: u128 = 0x4 << 76 | 0x2 << 62;
         Guid((bits & !mask) | version_and_variant)
@@ -166,7 +167,8 @@ impl Table {
     pub fn data_limit(&self, sectors: u64) -> Option<u64> {
         let start = self.data_start()?;
         let later = self.partitions.iter().filter(|(number, other)| **number != DATA && other.end > start);
-        later.map(|(_, other)| other.start).chain([sectors.saturating_sub(BACKUP_GPT_SECTORS)]).min()
+        let backup_gpt_start = sectors.saturating_sub(BACKUP_GPT_SECTORS);
+        later.map(|(_, other)| other.start).chain([backup_gpt_start]).min()
     }
 
     /// This table with a data partition of the largest size; `None` if there is no space for one.

@@ -98,9 +98,9 @@ pub const INPUT_EVENT_BYTES: usize = 2 * size_of::<usize>() + 8;
 /// Whether an input device has a power key. `bitmap` is its `capabilities/key` in sysfs: longs in hexadecimal, the
 /// highest first.
 pub fn has_power_key(bitmap: &str) -> bool {
-    let word = u32::from(KEY_POWER) / usize::BITS;
+    let index = u32::from(KEY_POWER) / usize::BITS;
     let bit = u32::from(KEY_POWER) % usize::BITS;
-    let word = bitmap.split_whitespace().rev().nth(word as usize);
+    let word = bitmap.split_whitespace().rev().nth(index as usize);
     word.and_then(|word| usize::from_str_radix(word, 16).ok()).is_some_and(|word| word >> bit & 1 == 1)
 }
 
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_mean_now_leaves_the_machine_up() {
+    fn delays_and_unknown_options_are_refused() {
         assert_eq!(typed("reboot --help"), Ok(None));
         for line in
             ["shutdown -c", "shutdown -k now", "shutdown -h +5", "shutdown 23:00", "halt -w", "reboot --dry-run"]

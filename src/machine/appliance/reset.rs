@@ -37,7 +37,8 @@ pub fn leaving(current: &[u8]) -> base::Result<String> {
     let kept = ACCESS_SECTIONS.into_iter().filter_map(|name| Some((name.to_owned(), sections.get(name)?.clone())));
     let blank = "# This machine was reset. Paste the key of a cluster after \"auth_key:\" and a space.\ncluster:\n  \
                  auth_key:\ndiscovery:\n  lan: true\n";
-    text(&inherited::invited(&tree::edit(blank.as_bytes(), |file| file.extend(kept))?, current, None)?)
+    let with_access = tree::edit(blank.as_bytes(), |file| file.extend(kept))?;
+    text(&inherited::invited(&with_access, current, None)?)
 }
 
 #[cfg(test)]

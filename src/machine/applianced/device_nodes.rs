@@ -31,8 +31,11 @@ pub fn update() {
 /// Makes `directory` have exactly the `wanted` links. A link that fails is tried again at the next uevent.
 fn converge(directory: &Path, wanted: &Links) {
     let target = |device: &String| Path::new("../..").join(device);
-    for link in entries(directory).filter(|link| fs::read_link(link).ok() != wanted.get(&name_of(link)).map(target)) {
-        drop(fs::remove_file(link));
+    for link in entries(directory) {
+        let wanted_target = wanted.get(&name_of(&link)).map(target);
+        if fs::read_link(&link).ok() != wanted_target {
+            drop(fs::remove_file(link));
+        }
     }
 
     drop(fs::create_dir_all(directory));
@@ -57,10 +60,10 @@ fn inherited(device: &Path, name: &str) -> Option<String> {
 
 fn usb_of(device: &Path) -> Option<Usb> {
     let usb = device.ancestors().find(|directory| directory.join("idVendor").exists())?;
-    let either = |name, number| attribute(usb, name).or_else(|| attribute(usb, number));
+    let name_or_id = |name, id| attribute(usb, name).or_else(|| attribute(usb, id));
     Some(Usb {
-        vendor: either("manufacturer", "idVendor")?,
-        model: either("product", "idProduct")?,
+        vendor: name_or_id("manufacturer", "idVendor")?,
+        model: name_or_id("product", "idProduct")?,
         serial: attribute(usb, "serial"),
     })
 }

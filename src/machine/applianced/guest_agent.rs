@@ -190,8 +190,13 @@ fn freeze() -> base::Result<usize> {
 
 /// Thaws all file systems, and returns the number of those that were frozen.
 fn thaw() -> usize {
-    let is_thawed = |point: &&String| File::open(point).is_ok_and(|root| thaw_file_system(root.as_fd()).is_ok());
-    let count = file_systems().unwrap_or_default().iter().filter(is_thawed).count();
+    let mut count = 0;
+    for point in file_systems().unwrap_or_default() {
+        let was_frozen = File::open(point).is_ok_and(|root| thaw_file_system(root.as_fd()).is_ok());
+        if was_frozen {
+            count += 1;
+        }
+    }
     if count > 0 {
         info!("the file systems were frozen for the hypervisor, and are thawed");
     }

@@ -145,8 +145,8 @@ impl Job {
             return Err("this node has no data to move, because its own disk is damaged or missing".into());
         }
 
-        let lock = |name, holder| lock(paths, name, holder).map_err(|cause| Refusal::Busy(cause.into()));
-        let locks = [lock("install.lock", "another install")?, lock("esp.lock", "an upgrade")?];
+        let take_lock = |name, holder| lock(paths, name, holder).map_err(|cause| Refusal::Busy(cause.into()));
+        let locks = [take_lock("install.lock", "another install")?, take_lock("esp.lock", "an upgrade")?];
         nix::unistd::sync();
 
         let request = Request {
@@ -168,13 +168,13 @@ impl Job {
     /// Overwrites the disk.
     pub fn prepare(mut self) -> Result<Prepared, Refusal> {
         // The firmware is told first, so that the machine also returns to the stick after a power cut.
-        let refusal = firmware::boot_again().err();
+        let firmware_error = firmware::boot_again().err();
         self.storage.run(|facts, result| self.install.next(facts, result)).map_err(Refusal::Disk)?;
 
-        if let Some(cause) = &refusal {
+        if let Some(cause) = &firmware_error {
             warn!("the firmware refuses to return to the stick: {cause}; choose the stick again in the boot menu");
         }
-        Ok(Prepared { needs_boot_menu: refusal.is_some(), target: self.target, _locks: self.locks })
+        Ok(Prepared { needs_boot_menu: firmware_error.is_some(), target: self.target, _locks: self.locks })
     }
 }
 

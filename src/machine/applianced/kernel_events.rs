@@ -124,11 +124,13 @@ fn load_drivers(requests: &Receiver<Load>) {
         let mut aliases = Vec::new();
         let mut needs_links = false;
         for request in [first].into_iter().chain(requests.try_iter()) {
-            needs_links |= !matches!(request, Load::Alias(_));
             match request {
                 Load::Alias(alias) => aliases.push(alias),
-                Load::All => drivers::load_for_present_devices(),
-                Load::Links => {}
+                Load::All => {
+                    drivers::load_for_present_devices();
+                    needs_links = true;
+                }
+                Load::Links => needs_links = true,
             }
         }
 

@@ -59,7 +59,7 @@ pub fn run(host: &Host) -> Result<(), Failure> {
     let backup = replace(paths, &path, &old, &new)
         .map_err(|error| refused(format!("{}; this node keeps its identity: repeat the command", reason(&error))))?;
 
-    let name = match &config.discovery.node_name {
+    let advice = match &config.discovery.node_name {
         Some(name) => format!(
             "node.yaml names it {name}. If the original has that name, too, change discovery.node_name with \
              'node-agent config edit'."
@@ -68,7 +68,7 @@ pub fn run(host: &Host) -> Result<(), Failure> {
     };
     // The reboot follows even if the terminal is gone.
     drop(print_text(&format!(
-        "This machine reboots as the new node {}, with a new SSH host key.\n{name}\nThe old files are in {}.\n",
+        "This machine reboots as the new node {}, with a new SSH host key.\n{advice}\nThe old files are in {}.\n",
         new.node_id(),
         backup.display()
     )));

@@ -105,9 +105,9 @@ fn attempt(paths: &Paths, state: &State, file: &NodeYaml, permission: Permission
     let disk = choose()?;
     let erase =
         permission == Permission::Erase && install_target::is_erasable(&disk.contents, !file.config.disks.is_empty());
-    let job = || Job::new(paths, &disk, erase, Display::Screen);
+    let checked_job = || Job::new(paths, &disk, erase, Display::Screen);
     // A disk that will be refused gets no countdown.
-    job()?;
+    checked_job()?;
 
     let description = install::describe(&disk.name);
     let has_data = disk.contents.has_data();
@@ -115,8 +115,9 @@ fn attempt(paths: &Paths, state: &State, file: &NodeYaml, permission: Permission
 
     let mut countdown = Countdown::Waiting;
     loop {
-        let Some(present) = config_state::peek(paths).ok().filter(|it| it.effective() == state.effective()) else {
-            return Ok(Attempt::Outdated);
+        let present = match config_state::peek(paths) {
+            Ok(present) if present.effective() == state.effective() => present,
+            _ => return Ok(Attempt::Outdated),
         };
         let has_address = underlay::has_lan_address(|_| true);
         let missing = Readiness { file, is_on_trial: present.deadline().is_some(), has_address }.finding(&description);
@@ -140,7 +141,7 @@ fn attempt(paths: &Paths, state: &State, file: &NodeYaml, permission: Permission
     if choose()? != disk || install::describe(&disk.name) != description {
         return Ok(Attempt::Outdated);
     }
-    let job = job()?;
+    let job = checked_job()?;
     // The owner may have cancelled with the power button, and PID 1 may not have stopped this unit yet.
     if supervisor::fresh_status().is_some_and(|status| status.goal.is_some()) {
         return Ok(Attempt::Cancelled);

@@ -81,7 +81,9 @@ impl Applied {
         // After a rollback, 0.1.0c must find the digest of its own translation.
         if network.is_some() && network == self.network {
             settings.remove(&Setting::Network);
-            settings.extend(self.settings.get(&Setting::Network).map(|digest| (Setting::Network, digest.clone())));
+            if let Some(recorded) = self.settings.get(&Setting::Network) {
+                settings.insert(Setting::Network, recorded.clone());
+            }
         }
 
         Applied { file, settings, keys: seed.keys.clone(), network, unusable: seed.unusable.clone() }
@@ -126,8 +128,9 @@ pub fn merge(current: &[u8], before: &Applied, seed: &mut Seed) -> base::Result<
         }
 
         let has_network_changed = match (&before.network, before.settings.get(&Setting::Network)) {
-            (None, Some(whole)) => after.settings.get(&Setting::Network) != Some(whole),
-            (keys, _) => *keys != after.network,
+            // A record of 0.1.0c has only one digest, for the whole section.
+            (None, Some(section_digest)) => after.settings.get(&Setting::Network) != Some(section_digest),
+            (key_digests, _) => *key_digests != after.network,
         };
         if has_network_changed {
             dropped = merge_network(file, before, seed);
@@ -147,14 +150,14 @@ pub fn merge(current: &[u8], before: &Applied, seed: &mut Seed) -> base::Result<
 fn merge_network(file: &mut Map<String, Value>, before: &Applied, seed: &Seed) -> Vec<String> {
     let current = Keys::of(file.get("network"));
     // 0.1.0c has written the section as a whole, and has recorded one digest for it.
-    let unedited_section = before.settings.get(&Setting::Network).filter(|digest| {
+    let is_unedited = before.settings.get(&Setting::Network).is_some_and(|digest| {
         let mut section = file.get("network").and_then(Value::as_object).cloned().unwrap_or_default();
         section.remove("ntp");
-        **digest == digest_of(&section.into())
+        *digest == digest_of(&section.into())
     });
     let digests = match &before.network {
         Some(digests) => digests.clone(),
-        None if unedited_section.is_some() => current.digests(),
+        None if is_unedited => current.digests(),
         None => Digests::new(),
     };
 

@@ -84,7 +84,7 @@ pub fn translate(file: &Value, ignored: &mut Vec<Ignored>) -> Result<Option<Tran
     // The main interface is sorted first. It gets the keys of node.yaml that name no interface.
     links.sort_by_key(|link| (link.gateways.is_empty(), !link.has_dhcp4, link.is_unnumbered()));
     let mut aliases = Vec::new();
-    let mut first = None;
+    let mut main_selector = None;
     let is_single = links.len() == 1;
     let mut section = Map::new();
     let mut named = Map::new();
@@ -95,10 +95,12 @@ pub fn translate(file: &Value, ignored: &mut Vec<Ignored>) -> Result<Option<Tran
         let kernel_name = if is_kernel_name { Some(link.name.clone()) } else { None };
         match link.mac.clone().or(kernel_name) {
             Some(selector) => {
-                first.get_or_insert_with(|| selector.to_lowercase());
+                main_selector.get_or_insert_with(|| selector.to_lowercase());
                 if is_kernel_name || is_single {
                     let name = if is_kernel_name { &link.name } else { "eth0" };
-                    aliases.extend(link.mac.as_ref().map(|mac| (name.to_owned(), mac.to_lowercase())));
+                    if let Some(mac) = &link.mac {
+                        aliases.push((name.to_owned(), mac.to_lowercase()));
+                    }
                 }
                 named.insert(selector, link.settings(ignored).into());
             }
@@ -119,7 +121,9 @@ pub fn translate(file: &Value, ignored: &mut Vec<Ignored>) -> Result<Option<Tran
     if !dns.is_empty() {
         section.insert("dns".to_owned(), dns.into());
     }
-    aliases.extend(first.map(|first| (TOP.to_owned(), first)));
+    if let Some(selector) = main_selector {
+        aliases.push((TOP.to_owned(), selector));
+    }
     Ok(Some(Translation { section: section.into(), aliases }))
 }
 
@@ -199,6 +203,7 @@ fn with_prefix(map: &Value, key: &str) -> Option<String> {
     }
 
     let Some(mask) = field(map, "netmask").or_else(|| field(map, "prefix")) else { return Some(address) };
+    // An IPv6 netmask becomes its length. Any other text stays as it is.
     let length = mask.parse::<std::net::Ipv6Addr>().map(|mask| mask.to_bits().leading_ones().to_string());
     Some(format!("{address}/{}", length.unwrap_or(mask)))
 }
@@ -284,9 +289,10 @@ fn version_2(file: &Value, ignored: &mut Vec<Ignored>) -> Result<Network, Invali
             link.add_on_link(router);
         }
 
-        ignored.extend(entry.get("nameservers").into_iter().flat_map(|servers| others(servers, &["addresses"])));
-        let servers = entry.get("nameservers").map(|servers| items(servers, "addresses")).unwrap_or_default();
-        network.dns.extend(servers.iter().filter_map(text));
+        if let Some(servers) = entry.get("nameservers") {
+            ignored.extend(others(servers, &["addresses"]));
+            network.dns.extend(items(servers, "addresses").iter().filter_map(text));
+        }
 
         ignored.extend(others(entry, &ETHERNET_KEYS));
         network.links.push(link);

@@ -164,7 +164,8 @@ impl Offer {
         let mut merged = self.aligned(&self.without_withdrawn(current, before));
         let offered = self.keys.all().filter(|entry| !self.is_overridden(entry.link, entry.key, entry.value));
         for Entry { link, key, value } in offered {
-            if before.get(link).and_then(|keys| keys.get(key)) != Some(&digest_of(value)) {
+            let applied_digest = before.get(link).and_then(|keys| keys.get(key));
+            if applied_digest != Some(&digest_of(value)) {
                 merged.set(link, key, value);
             }
         }
@@ -194,7 +195,8 @@ impl Offer {
         let file = self.aligned(&self.file);
         for (link, keys) in before {
             for (key, digest) in keys.iter().filter(|(key, _)| self.keys.get(link, key).is_none()) {
-                if kept.get(link, key).map(digest_of).as_ref() == Some(digest) {
+                let is_unedited = kept.get(link, key).map(digest_of).as_ref() == Some(digest);
+                if is_unedited {
                     kept.take(link, key);
                     if let Some(value) = file.get(link, key) {
                         kept.set(link, key, value);
@@ -208,13 +210,12 @@ impl Offer {
 
             // The interface has left the volume. The keys of the volume's node.yaml were moved to that interface by
             // `aligned`, and now return to the entry that the file gives them.
-            for Entry { link: place, key, value } in self.file.all().filter(|entry| LINK_KEYS.contains(&entry.key)) {
-                if kept.get(link, key).is_none_or(|present| present == value)
-                    && kept.get(place, key).is_none()
-                    && !self.is_settled(place, current)
-                {
+            for Entry { link: file_link, key, value } in self.file.all().filter(|entry| LINK_KEYS.contains(&entry.key))
+            {
+                let is_unedited = kept.get(link, key).is_none_or(|present| present == value);
+                if is_unedited && kept.get(file_link, key).is_none() && !self.is_settled(file_link, current) {
                     kept.take(link, key);
-                    kept.set(place, key, value);
+                    kept.set(file_link, key, value);
                 }
             }
             kept.prune(link);

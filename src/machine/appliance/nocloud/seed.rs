@@ -277,9 +277,9 @@ impl Seed {
     fn read_network(&mut self, bytes: &[u8]) {
         let mut ignored = Vec::new();
         let config = tree::parse_leniently(bytes).map_err(|mistakes| Invalid::from(joined(&mistakes)));
-        let section = config.and_then(|config| network::translate(&config, &mut ignored)).transpose();
-        if let Some(section) = section {
-            let checked = section.and_then(|network::Translation { section, aliases }| {
+        let translation = config.and_then(|config| network::translate(&config, &mut ignored)).transpose();
+        if let Some(translation) = translation {
+            let checked = translation.and_then(|network::Translation { section, aliases }| {
                 validate(&json!({"network": section}))?;
                 self.network.keys = Keys::of(Some(&section));
                 self.network.aliases = aliases;
@@ -313,10 +313,11 @@ impl Seed {
         }
 
         let passwords = config.get("chpasswd").unwrap_or(&Value::Null);
-        let lines: Vec<String> = items(passwords, "list").iter().filter_map(text).collect();
-        let listed = lines
+        // Each item of `list` has one or more lines `NAME:HASH`.
+        let blocks: Vec<String> = items(passwords, "list").iter().filter_map(text).collect();
+        let listed = blocks
             .iter()
-            .flat_map(|lines| lines.lines())
+            .flat_map(|block| block.lines())
             .filter_map(|line| line.trim().split_once(':'))
             .map(|(name, hash)| (name.to_owned(), hash.to_owned()));
         let users =
@@ -339,6 +340,7 @@ impl Seed {
 
     /// Gives root the logins of a user that could become root. virt-install writes the default user without a name.
     fn read_user(&mut self, user: &Value, is_default: bool) {
+        // `None` for root and for the default user.
         let name = text(user).or_else(|| field(user, "name")).filter(|name| name != "default" && name != "root");
         // Only a rule without any restriction counts, such as `ALL=(ALL) NOPASSWD:ALL`.
         let has_sudo = items(user, "sudo").iter().filter_map(text).any(|rule| {

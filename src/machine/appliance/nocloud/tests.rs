@@ -147,7 +147,7 @@ fn user_data_may_be_node_yaml() {
 }
 
 #[test]
-fn a_file_that_returns_is_not_new() {
+fn vendor_data_that_was_invalid_for_one_boot_is_not_applied_again() {
     let mut machine = Machine::new(TEMPLATE);
     machine.boot(["", "", "", CLUSTER]);
     machine.text += "roles: {k3s: true}\n";
@@ -185,7 +185,7 @@ fn a_node_of_k3s_keeps_its_name_when_the_volume_has_none_any_more() {
 }
 
 #[test]
-fn what_leaves_the_user_data_stays_if_the_vendor_data_has_it() {
+fn removed_settings_fall_back_to_the_vendor_data() {
     let vendor = format!("{CLUSTER}login: {{ssh_authorized_keys: {KEY} me}}\nnetwork: {{address: 10.0.0.5/24}}");
     let mut machine = Machine::new(TEMPLATE);
     machine.boot([&proxmox("pve", "me", ""), "", PROXMOX_NETWORK, &vendor]);
@@ -291,7 +291,7 @@ fn both_versions_of_network_config_are_read() {
 }
 
 #[test]
-fn unusable_user_data_costs_no_other_file_and_takes_nothing_back() {
+fn invalid_user_data_is_ignored_and_undoes_no_earlier_setting() {
     for (user_data, cause) in [
         ("#!/bin/sh\necho", "is a script"),
         ("#include\nhttp://192.0.2.1/", "is a script"),
@@ -404,7 +404,7 @@ fn the_network_is_merged_key_by_key() {
 }
 
 #[test]
-fn a_key_that_two_files_set_is_named() {
+fn a_network_key_that_two_files_set_causes_a_warning() {
     let own = &*format!("{CLUSTER}network: {{dns: 10.0.0.53, address: 10.2.0.7/24, gateway: 10.2.0.1}}");
     // The user data, the vendor data, the 10.`net`.0.0/24 that wins, and the file whose keys are ignored.
     for (user, vendor, net, loser) in [(own, "", 2, "network-config"), ("", own, 1, "vendor-data")] {

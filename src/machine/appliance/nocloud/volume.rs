@@ -42,21 +42,26 @@ fn fat_labels(read: impl Fn(u64, usize) -> Option<Vec<u8>>) -> Option<Vec<Vec<u8
 
     // The offset of the label, the sectors of one table, and the first sector of the root directory behind the tables.
     // FAT32 has the length of its table at offset 36, and its root directory in a cluster. Clusters count from 2.
-    let (label, table_sectors, root_sector) = match number(22, 2)? {
+    let (label_offset, table_sectors, root_sector) = match number(22, 2)? {
         0 => (71, number(36, 4)?, number(44, 4)?.checked_sub(2)? * number(13, 1)?),
         sectors => (43, sectors, 0),
     };
-    if !sector.get(label + 11..)?.starts_with(b"FAT") {
+    // The type of the file system follows the label, which has 11 bytes.
+    if !sector.get(label_offset + 11..)?.starts_with(b"FAT") {
         return None;
     }
 
-    // The root directory follows the reserved sectors (offset 14) and the tables (16). Offset 11 has the sector size.
-    let root = (number(14, 2)? + number(16, 1)? * table_sectors + root_sector) * number(11, 2)?;
-    let root = read(root, ROOT_BYTES).unwrap_or_default();
+    let reserved_sectors = number(14, 2)?;
+    let table_count = number(16, 1)?;
+    let sector_bytes = number(11, 2)?;
+    let root_offset = (reserved_sectors + table_count * table_sectors + root_sector) * sector_bytes;
+    let root = read(root_offset, ROOT_BYTES).unwrap_or_default();
+
     // The label's entry has the attribute 8. An entry of a long name has it too, but together with the three lower
     // bits.
     let entries = root.as_chunks::<32>().0.iter().filter(|entry| entry.get(11).is_some_and(|flags| flags & 0x0f == 8));
-    let labels = entries.filter_map(|entry| entry.get(..11)).chain(sector.get(label..label + 11));
+    let in_boot_sector = sector.get(label_offset..label_offset + 11);
+    let labels = entries.filter_map(|entry| entry.get(..11)).chain(in_boot_sector);
     Some(labels.map(<[u8]>::to_vec).collect())
 }
 

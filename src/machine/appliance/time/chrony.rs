@@ -101,7 +101,7 @@ impl Attempts {
 
         if self.progress == Progress::Synchronized {
             self.progress = Progress::Starting;
-        } else if age >= Some(START_PERIOD) {
+        } else if age.is_some_and(|age| age >= START_PERIOD) {
             self.progress = if answers.is_empty() { Progress::Silent } else { Progress::Undecided };
         }
 

@@ -45,7 +45,7 @@ impl Follower {
 
 /// The problems of the clock.
 pub fn problems(servers: &[String], progress: Progress, comparison: &Comparison) -> Vec<Finding> {
-    let source = if progress == Progress::Silent {
+    let message = if progress == Progress::Silent {
         Some(format!(
             "no time server answers yet: {}; check the network, or network.ntp in node.yaml",
             servers.join(" ")
@@ -61,8 +61,8 @@ pub fn problems(servers: &[String], progress: Progress, comparison: &Comparison)
         None
     };
 
-    let source = source.map(|text| Finding::from_message(Severity::Warning, Kind::Clock, "server", text));
-    comparison.finding().into_iter().chain(source).collect()
+    let about_servers = message.map(|text| Finding::from_message(Severity::Warning, Kind::Clock, "server", text));
+    comparison.finding().into_iter().chain(about_servers).collect()
 }
 
 #[cfg(test)]

@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_else_counts_as_lost_time() {
+    fn drift_steps_and_single_misreadings_are_not_lost_time() {
         assert_eq!(jumps(&Vec::from_iter((0..100).map(|drift| (0, drift)))), []);
         assert_eq!(jumps(&[(900, 0), (900, 0), (900, 900), (900, 900)]), [], "hwclock -w");
         assert_eq!(jumps(&[(900, 900), (900, 900), (0, 900), (0, 900), (0, 900)]), [Stepped], "date -s");

@@ -31,9 +31,9 @@ pub(super) fn prepare() -> Option<Finding> {
 
     // The image blacklists these modules, so only a modprobe without -b loads them.
     let loaded = Command::new("/usr/bin/modprobe").args(["-a", "-q"]).args(MODULES).stdin(Stdio::null()).status();
-    let text = "gpu of node.yaml has no effect: the driver does not load";
     if loaded.is_ok_and(|status| status.success()) {
         return None;
     }
+    let text = "gpu of node.yaml has no effect: the driver does not load";
     Some(Finding::warning(Kind::KernelArguments, "gpu", text, "'dmesg' may say why"))
 }

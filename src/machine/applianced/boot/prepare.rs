@@ -138,8 +138,9 @@ pub fn prepare(paths: &Paths, is_after_crash: bool) -> Result<(), Failure> {
     status.problems.extend(loaded.problems);
     status.problems.extend(crate::data::prepare(paths, status.in_memory.is_none(), loader.is_trial));
 
-    // This comes after the stored k3s is linked. The unit `upgrade` later checks the same program, and must reach the
-    // same result: otherwise it would wait for a k3s that these units hold back.
+    // `write_trial_units` decides by the stored k3s, which `data::prepare` has linked, whether to hold k3s back. The
+    // unit `upgrade` later checks the same program, and must reach the same result: otherwise it would wait for a k3s
+    // that is held back.
     if loader.is_trial {
         write_trial_units(paths);
     }
@@ -155,10 +156,11 @@ pub fn prepare(paths: &Paths, is_after_crash: bool) -> Result<(), Failure> {
 /// Adds the units of a trial boot to the table.
 fn write_trial_units(paths: &Paths) {
     let read = |name| fs::read_to_string(Path::new("/usr/libexec/cluster-os").join(name)).unwrap_or_default();
-    let hold = if crate::upgrade::health::trial_includes_k3s(paths) { String::new() } else { read("hold-k3s.toml") };
+    let hold_k3s =
+        if crate::upgrade::health::trial_includes_k3s(paths) { String::new() } else { read("hold-k3s.toml") };
 
     let path = "/etc/cluster-os/units.d/99-trial.toml";
-    if let Err(error) = fs::write(path, read("trial.toml") + &hold) {
+    if let Err(error) = fs::write(path, read("trial.toml") + &hold_k3s) {
         warn!("unable to write {path}: {}; this trial boot runs with the ordinary units", reason(&error));
     }
 }

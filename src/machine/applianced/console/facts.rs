@@ -148,7 +148,10 @@ fn add_report(facts: &mut Facts, document: &Document) {
         address.is_mesh = address.interface == document.own.interface;
     }
 
-    facts.lacks_first_server &= !document.peers.iter().any(|peer| peer.k3s.as_deref() == Some(Role::Server.word()));
+    let has_server = document.peers.iter().any(|peer| peer.k3s.as_deref() == Some(Role::Server.word()));
+    if has_server {
+        facts.lacks_first_server = false;
+    }
     facts.peers = Some(document.peers.iter().map(console_peer).collect());
 }
 

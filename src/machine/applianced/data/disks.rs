@@ -99,13 +99,11 @@ impl Mounter {
                 continue;
             }
 
-            // For the match below, `is_missing` is about this entry alone. The earlier entries are added again after
-            // it.
-            let was_missing = std::mem::take(&mut outcome.is_missing);
-            let result = self.converge_entry(&point, &wanted, &mut outcome.is_missing);
+            let mut is_missing = false;
+            let result = self.converge_entry(&point, &wanted, &mut is_missing);
             let name = printable(&disks::name(&wanted));
             outcome.problems.extend(match result {
-                Err(_) if outcome.is_missing && is_early => Some(awaited_disk(&point, &name)),
+                Err(_) if is_missing && is_early => Some(awaited_disk(&point, &name)),
                 // If a new disk has failed, the files in its mount point are made visible again.
                 Err(_) if self.lift_guard(&point, &wanted) => Some(self.unused_disk(&point, &wanted)),
                 Err(cause) => Some(failed_disk(&point, &name, &cause)),
@@ -114,7 +112,7 @@ impl Mounter {
                     hidden_files(&point)
                 }
             });
-            outcome.is_missing |= was_missing;
+            outcome.is_missing |= is_missing;
         }
         outcome
     }
@@ -164,7 +162,8 @@ impl Mounter {
         self.drives = self.listed.iter().flatten().map(|listed| probe::drive(listed, may_format)).collect();
     }
 
-    /// Performs the steps of one entry. The error has a cause and a remedy.
+    /// Performs the steps of one entry. The error has a cause and a remedy. Sets `is_missing` if the disk has not
+    /// appeared, or if the disks have changed just before a format.
     fn converge_entry(&mut self, point: &str, wanted: &WantedDisk, is_missing: &mut bool) -> base::Result<()> {
         mount_points::guard(point).map_err(|error| format!("{}; choose another mount point", reason(&error)))?;
         let mut has_formatted = false;

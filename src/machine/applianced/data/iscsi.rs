@@ -77,7 +77,7 @@ fn link_of(disk: &Path) -> Option<(PathBuf, PathBuf)> {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn the_name_of_a_node_stays() {
+    fn the_initiator_name_of_a_node_id_never_changes() {
         assert_eq!(super::initiator_name("abc"), "iqn.2016-04.com.open-iscsi:ba7816bf8f01cfea");
     }
 }

@@ -1,5 +1,5 @@
-//! Mounts the kept directories, and the guards of mount points. A kept directory is one of the root, which is in
-//! memory, that is bind-mounted from the data partition, and so survives a reboot.
+//! Mounts the kept directories, and the guards of mount points. The root file system is in memory. A kept directory is
+//! bind-mounted into it from the data partition, and so survives a reboot.
 //!
 //! A guard is an empty, read-only tmpfs. A disk is mounted on top of it, so the mount point takes no writes before the
 //! disk has come, or after it has gone. The guards in the mount table are also the record of what `disks:` has mounted.
@@ -101,9 +101,14 @@ fn unbound_warning(names: &[&str], error: &io::Error) -> Finding {
 /// unmounting it would let the pod write to the directory below.
 pub fn guarded() -> Vec<String> {
     let mut devices = BTreeSet::new();
-    let guards =
-        table().into_iter().filter(|mount| mount.source == GUARD_SOURCE && devices.insert(mount.device.clone()));
-    guards.map(|mount| mount.point).filter(|point| mount_point(point).is_ok()).collect()
+    let mut points = Vec::new();
+    for guard in table().into_iter().filter(|mount| mount.source == GUARD_SOURCE) {
+        let is_first_mount = devices.insert(guard.device);
+        if is_first_mount && mount_point(&guard.point).is_ok() {
+            points.push(guard.point);
+        }
+    }
+    points
 }
 
 /// Whether a mount point has its guard.

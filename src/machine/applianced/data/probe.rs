@@ -50,8 +50,8 @@ pub fn drive(Listed { name, partitions, .. }: &Listed, may_format: impl Fn(&str)
     let whole = volume(name);
     let serial = serial(name);
     let is_candidate = whole.signature.is_none() && partitions.is_empty() && serial.as_deref().is_some_and(may_format);
-    let is_system =
-        block::probe(name).is_some_and(|disk| disk.partition(CONFIG).is_some_and(|second| second.name == "config"));
+    let is_system = block::probe(name)
+        .is_some_and(|disk| disk.partition(CONFIG).is_some_and(|partition| partition.name == "config"));
     let partitions = if is_system { Vec::new() } else { partitions.iter().map(|name| volume(name)).collect() };
     Drive { bytes: is_candidate.then(|| block::sample(name)), whole, partitions, serial, is_system }
 }
@@ -99,7 +99,10 @@ fn decode(text: &str) -> String {
     let mut parts = text.split("\\x");
     let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
     for (code, rest) in parts.filter_map(|part| part.split_at_checked(2)) {
-        bytes.extend(u8::from_str_radix(code, 16).ok().into_iter().chain(rest.bytes()));
+        if let Ok(byte) = u8::from_str_radix(code, 16) {
+            bytes.push(byte);
+        }
+        bytes.extend_from_slice(rest.as_bytes());
     }
     String::from_utf8_lossy(&bytes).into_owned()
 }

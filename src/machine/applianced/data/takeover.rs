@@ -88,7 +88,9 @@ fn transfer(paths: &Paths, point: &str, disk: &WantedDisk, is_new: &mut bool) ->
     let to = Path::new(DISK);
 
     if stage(paths, point, disk) != Stage::Copied {
-        *is_new |= names(to)?.is_empty();
+        if names(to)?.is_empty() {
+            *is_new = true;
+        }
         if !*is_new {
             return Ok(());
         }
@@ -101,7 +103,7 @@ fn transfer(paths: &Paths, point: &str, disk: &WantedDisk, is_new: &mut bool) ->
     finish(from, to)
 }
 
-/// The entries of a directory that are the owner's.
+/// The names in a directory, without `lost+found` and [`INCOMING`].
 fn names(directory: &Path) -> io::Result<Vec<OsString>> {
     let mut names: Vec<_> = fs::read_dir(directory)?.map(|entry| Ok(entry?.file_name())).collect::<io::Result<_>>()?;
     names.retain(|name| name != "lost+found" && name != INCOMING);

@@ -41,9 +41,15 @@ impl Chronyd {
     /// Updates the progress, and starts chronyd if that is due. A chronyd that has exited counts as one without answers.
     pub(super) fn poll(&mut self) {
         let answers = if self.process.is_some() { answers().unwrap_or_default() } else { Vec::new() };
-        if self.servers.is_empty() || !self.attempts.observe(&answers, clock::uptime()) {
+        if self.servers.is_empty() {
             return;
         }
+        let is_start_due = self.attempts.observe(&answers, clock::uptime());
+        if !is_start_due {
+            return;
+        }
+
+        // Dropping the old process stops it.
         self.process = None;
         match start(&self.servers) {
             Ok(process) => self.process = Some(process),

@@ -46,11 +46,12 @@ impl Clients {
     /// its first request is not lost.
     pub(super) fn update(&mut self, paths: &Paths, state: &NetworkState) {
         self.0.retain(|name, client| {
-            // An exited process is reaped. Its entry is removed after the interval, so that the loop below starts it
-            // again.
+            // This reaps a process that has exited.
             client.process.take_if(|process| !matches!(process.try_wait(), Ok(None)));
-            let is_due = client.process.is_none() && client.started.elapsed() >= RESTART_INTERVAL;
-            !is_due && state.plan.link(name).is_some_and(|link| link.uses_dhcp())
+
+            // A client whose restart is due is removed, so that the loop below starts it again.
+            let is_restart_due = client.process.is_none() && client.started.elapsed() >= RESTART_INTERVAL;
+            !is_restart_due && state.plan.link(name).is_some_and(|link| link.uses_dhcp())
         });
         for link in state.plan.links.iter().filter(|link| link.uses_dhcp() && link.has_carrier) {
             self.0.entry(link.name.clone()).or_insert_with(|| {

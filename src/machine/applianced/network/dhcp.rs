@@ -56,8 +56,8 @@ async fn run(paths: &Paths) -> io::Result<()> {
     loop {
         let state = Store::read(paths);
         daemon.clients.update(paths, &state);
-        let expiry = state.advertised.next_expiry().map(|at| at.since(clock::uptime()));
-        let expiry = expiry.map(|left| Instant::now() + left);
+        let until_expiry = state.advertised.next_expiry().map(|at| at.since(clock::uptime()));
+        let expiry = until_expiry.map(|left| Instant::now() + left);
         let deadline = [expiry, daemon.retry, daemon.clients.next_restart()].into_iter().flatten().min();
 
         tokio::select! {
@@ -66,13 +66,13 @@ async fn run(paths: &Paths) -> io::Result<()> {
             event = events.next() => match event? {
                 KernelEvent::Links if daemon.have_links_changed().await? => daemon.configure().await?,
                 KernelEvent::Links => {}
-                KernelEvent::Dns(option) => daemon.learn(Some(option)),
+                KernelEvent::Dns(option) => daemon.update_dns(Some(option)),
             },
             () = sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => {
                 if daemon.retry.is_some_and(|at| at <= Instant::now()) {
                     daemon.configure().await?;
                 }
-                daemon.learn(None);
+                daemon.update_dns(None);
             }
         }
     }
@@ -137,7 +137,7 @@ impl Daemon<'_> {
 
     /// Records the DNS option of a router advertisement, unless it comes from a pod's interface. Removes the options
     /// that have expired.
-    fn learn(&self, option: Option<DnsOption>) {
+    fn update_dns(&self, option: Option<DnsOption>) {
         let mut store = Store::open(self.paths);
         let now = clock::uptime();
         store.state.advertised.expire(now);

@@ -42,7 +42,7 @@ pub fn time(paths: &Paths) -> Result<(), Failure> {
 async fn run(paths: &Paths) -> io::Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
     files::create_parent(&paths.network_json(), files::Location::Run)?;
-    let mut files = FileWatch::new(&[paths.network_json(), paths.resolv_conf(), paths.peers_json()]);
+    let mut watch = FileWatch::new(&[paths.network_json(), paths.resolv_conf(), paths.peers_json()]);
 
     let mut chronyd = Chronyd::new(Vec::new());
     let mut follower = Follower::default();
@@ -102,7 +102,7 @@ async fn run(paths: &Paths) -> io::Result<()> {
             next_comparison = Instant::now() + interval;
         }
 
-        let changed = async {
+        let poll_until_change = async {
             loop {
                 sleep_until(next_poll).await;
                 let has_changed = poll(paths, &mut chronyd, &mut detector);
@@ -115,9 +115,9 @@ async fn run(paths: &Paths) -> io::Result<()> {
 
         tokio::select! {
             _ = terminate.recv() => return Ok(()),
-            () = files.changed() => {}
+            () = watch.changed() => {}
             () = sleep_until(next_comparison) => {}
-            () = changed => next_comparison = Instant::now(),
+            () = poll_until_change => next_comparison = Instant::now(),
         }
     }
 }

@@ -98,7 +98,7 @@ pub fn activate(paths: &Paths, content: &[u8], effects: &BTreeSet<Effect>, await
     let is_disabled =
         |name: &str| table.iter().any(|unit| unit.name == name && unit.reason() == Some(Reason::Disabled));
     let is_new_stick = new_stick::holds_node(&table);
-    // The enabled units of those of the `chosen` effects that this change has.
+    // The enabled units of the `chosen` effects. An effect that this change does not have gives none.
     let units = |chosen: &[Effect]| -> Vec<&str> {
         let all = chosen.iter().filter(|effect| effects.contains(effect)).flat_map(|effect| effect.units()).copied();
         // Without the unit `dhcp`, the unit `network` sets the static addresses.
@@ -127,13 +127,16 @@ pub fn activate(paths: &Paths, content: &[u8], effects: &BTreeSet<Effect>, await
         warn!("unable to set the host name: {}; the machine keeps its former one", errno.desc());
     }
 
-    let results = [(Effect::Network, paths.network_json()), (Effect::Agent, paths.firewall_json())];
+    let result_files = [(Effect::Network, paths.network_json()), (Effect::Agent, paths.firewall_json())];
     // With NODE_ADDRESS, `network:` has no effect.
     let has_fixed_address = std::env::var_os("NODE_ADDRESS").is_some_and(|address| !address.is_empty());
     let is_ignored = |effect: Effect| has_fixed_address && effect == Effect::Network;
     let is_awaited = |effect: Effect| !units(&[effect]).is_empty() && !is_ignored(effect);
-    let results = results.into_iter().filter(|(effect, _)| is_awaited(*effect));
-    awaited.0.extend(results.map(|(_, path)| (stamp(&path), path)));
+    for (effect, path) in result_files {
+        if is_awaited(effect) {
+            awaited.0.push((stamp(&path), path));
+        }
+    }
 
     request(Request::Restart, &units(&[Effect::Network, Effect::Disks]));
     request(Request::Start, &mesh);
@@ -167,7 +170,7 @@ mod tests {
     use super::{AUTHORIZED_KEYS, Path, Paths, fs, put_keys};
 
     #[test]
-    fn only_a_change_of_the_keys_undoes_an_edit_of_them() {
+    fn an_edit_of_authorized_keys_stays_until_node_yaml_has_other_keys() {
         let scratch = tempfile::tempdir().unwrap();
         let root = scratch.path().to_owned();
         let paths = Paths::new(root.clone());

@@ -44,8 +44,8 @@ pub fn load_at_boot(paths: &Paths, disks: Option<&Disks>, other_config_partition
         None => State::default(),
     };
 
-    // A USB stick may have appeared since the boot has listed the disks. It is not recorded as searched, so the unit
-    // `node-yaml` searches it.
+    // A medium is recorded as searched only if all its partitions `config` were searched above. The unit `node-yaml`
+    // searches the others, such as a USB stick that has appeared since the boot listed the disks.
     let mut media = repair::media();
     media.retain(|medium| {
         repair::config_partitions(medium).iter().all(|device| other_config_partitions.contains(device))
@@ -128,10 +128,10 @@ fn read_partition(paths: &Paths, lock: &Lock, device: &Path, others: &[PathBuf])
         source::choose(on_partition, last_good.as_deref().map(Vec::as_slice), has_key_variable);
 
     let may_rewrite = problem.is_none() && warning.is_none() && !state::may_roll_back(paths);
-    let is_stored = |moved: &[u8]| Partition::open_writable(lock, device).and_then(|it| it.store(moved)).is_ok();
+    let try_store = |moved: &[u8]| Partition::open_writable(lock, device).and_then(|it| it.store(moved)).is_ok();
     // Some top-level keys are moved below `roles.capabilities`. The new form is used only if it could be stored.
     let moved = match config::virtual_ip::stored_form(content) {
-        Some(moved) if may_rewrite && is_stored(&moved) => Some(moved),
+        Some(moved) if may_rewrite && try_store(&moved) => Some(moved),
         _ => None,
     };
     let content = moved.as_deref().map_or(content, Vec::as_slice);

@@ -124,9 +124,10 @@ pub fn resume(paths: &Paths) -> io::Result<()> {
 
 /// Stores the confirmed file in place of one that has failed.
 pub fn restore(paths: &Paths, lock: &Lock, state: &mut State) {
-    if !std::mem::take(&mut state.must_restore) {
+    if !state.must_restore {
         return;
     }
+    state.must_restore = false;
     state::keep_as_last_good(paths, state.confirmed());
 
     if let Err(error) = replace_failed(paths, lock, state.confirmed()) {

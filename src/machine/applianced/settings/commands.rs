@@ -226,14 +226,19 @@ fn preview(paths: &Paths, state: &State, proposed: &[u8], procedure: Procedure, 
     }
     lines.extend(replaced);
     let changes_keys = file.login.keys != NodeYaml::parse(state.effective()).login.keys;
-    if changes_keys && !edits::has_keys_of(paths, state.effective()) && !edits::has_keys_of(paths, content) {
+    let undoes_edit =
+        changes_keys && !edits::has_keys_of(paths, state.effective()) && !edits::has_keys_of(paths, content);
+    if undoes_edit {
         lines.push("the edit of authorized_keys is undone: exactly the keys of this file can log in".to_owned());
     }
 
     if effects.remove(&Effect::Ssh) {
         lines.push(if file.login.keys.is_empty() { "SSH stops" } else { "SSH starts" }.to_owned());
     }
-    effects.retain(|effect| !matches!(effect, Effect::K3s | Effect::K3sBinary) || status.runs_k3s);
+    if !status.runs_k3s {
+        effects.remove(&Effect::K3s);
+        effects.remove(&Effect::K3sBinary);
+    }
     let units: Vec<_> = effects.iter().flat_map(|effect| effect.units()).copied().collect();
     if !units.is_empty() {
         lines.push(format!("these units restart: {}", units.join(", ")));
@@ -309,7 +314,11 @@ fn require_traffic(paths: &Paths, connection: Option<u64>) -> Result<(), Failure
 /// Stores the file that is on trial.
 pub fn confirm(paths: &Paths, is_forced: bool) -> Result<(), Failure> {
     let connection = login::ssh_connection_start();
-    if lock_state(paths)?.1.confirm(clock::uptime(), connection) == Err(NoTrial::NotActive) {
+    let is_inactive = {
+        let (_lock, state) = lock_state(paths)?;
+        state.confirm(clock::uptime(), connection) == Err(NoTrial::NotActive)
+    };
+    if is_inactive {
         await_activation(paths)?;
     }
     if !is_forced {

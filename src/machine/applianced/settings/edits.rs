@@ -31,9 +31,11 @@ const PROMPT_TIMEOUT_SECONDS: u32 = 10;
 
 /// Copies the image's files, before the boot adds those of the partition.
 pub fn remember_image(paths: &Paths, lock: &Lock) -> io::Result<()> {
-    [(SETTINGS, IMAGE_SETTINGS), (TABLE, IMAGE_UNITS)].into_iter().try_for_each(|(directory, copy)| {
-        units::write(&lock.directory().join(copy), &Files::new(), &units::read(&paths.resolve(Path::new(directory)))?)
-    })
+    for (directory, copy) in [(SETTINGS, IMAGE_SETTINGS), (TABLE, IMAGE_UNITS)] {
+        let image_files = units::read(&paths.resolve(Path::new(directory)))?;
+        units::write(&lock.directory().join(copy), &Files::new(), &image_files)?;
+    }
+    Ok(())
 }
 
 fn text(paths: &Paths, path: &str) -> Zeroizing<String> {
@@ -124,8 +126,8 @@ pub fn warn_at_prompt(paths: &Paths) {
     // The record begins with the id of the session. Otherwise a script's SSH command, whose stderr nobody reads, would
     // mark a warning as shown for the owner's shell.
     let session = format!("{}\n", getsid(None).map_or(0, i32::from));
-    let shown = fs::read_to_string(&record).unwrap_or_default();
-    let shown = shown.strip_prefix(&session).unwrap_or_default();
+    let recorded = fs::read_to_string(&record).unwrap_or_default();
+    let shown = recorded.strip_prefix(&session).unwrap_or_default();
     for text in warnings.iter().filter(|text| !shown.contains(*text)) {
         warn!("{text}");
     }

@@ -115,7 +115,9 @@ fn copy(from: &Path, to: &Path) -> io::Result<()> {
 fn link(name: &str) -> io::Result<()> {
     let copy = Path::new(REGISTRY_DIRECTORY).join(name);
     let link = Path::new(K3S_CONFIG_DIRECTORY).join(name);
-    match (copy.exists(), fs::read_link(&link).is_ok_and(|target| target == copy)) {
+    let has_copy = copy.exists();
+    let is_linked = fs::read_link(&link).is_ok_and(|target| target == copy);
+    match (has_copy, is_linked) {
         (true, false) => fs::create_dir_all(K3S_CONFIG_DIRECTORY).and_then(|()| symlink(copy, link)),
         (false, true) => fs::remove_file(link),
         _ => Ok(()),

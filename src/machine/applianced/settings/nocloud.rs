@@ -42,6 +42,7 @@ pub fn apply(paths: &Paths, lock: &Lock, config_device: &Path, has_key_variable:
 
     let stored = Partition::open(lock, config_device).ok().and_then(|partition| partition.node_yaml().content.ok());
     let stored = stored.as_deref().map(Vec::as_slice);
+    // Only the content is used here, so the error of a missing file needs no text.
     let current = source::choose(stored.ok_or(""), last_good.as_deref().map(Vec::as_slice), has_key_variable).content;
 
     let mut problems = Vec::new();
@@ -193,8 +194,8 @@ fn store(paths: &Paths, lock: &Lock, config_device: &Path, current: &[u8], seed:
         info!("the volume cidata has changed node.yaml; the former file is {REPLACED} on the partition config");
     }
 
-    let record = serde_json::to_vec(&after).unwrap_or_default();
+    let new_record = serde_json::to_vec(&after).unwrap_or_default();
     partition
-        .perform(&[Write::Remove(new_name), Write::Create(new_name, record), Write::Remove(old_name)])
+        .perform(&[Write::Remove(new_name), Write::Create(new_name, new_record), Write::Remove(old_name)])
         .map_err(unwritable)
 }

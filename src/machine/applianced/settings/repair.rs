@@ -92,7 +92,7 @@ pub fn repair(
     None
 }
 
-/// Checks a file that is to replace `stored`. `target` is the field of [`File`] with that name.
+/// Checks a file that is to replace `stored`. `target` is as in [`File`].
 fn check(paths: &Paths, stored: Option<&Vec<u8>>, target: Option<&str>, content: &[u8]) -> base::Result<()> {
     let machine = machine(paths, stored);
     match target {
@@ -133,7 +133,8 @@ fn repair_files(partition: &Partition) -> Vec<File> {
 fn correction(paths: &Paths, partition: &Partition, warn: &mut impl FnMut(&str, String)) -> Option<File> {
     let Stored { content, warning } = partition.node_yaml();
     let Some(record) = stick::own_record(paths, partition) else {
-        if stick::record(partition)?.is_outdated(&content.ok()?) {
+        let foreign_record = stick::record(partition)?;
+        if foreign_record.is_outdated(&content.ok()?) {
             let remedy = "to use it for this one, save it as repair-NAME.yaml";
             let text = "the stick's node.yaml is not used: the stick has installed another machine";
             warn("the-stick-s-node.yaml-is-not-used", format!("{text}; {remedy}"));

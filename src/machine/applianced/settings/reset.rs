@@ -34,7 +34,8 @@ pub fn current(paths: &Paths, device: &Path) -> base::Result<Zeroizing<Vec<u8>>>
 pub fn reset(device: &Path, node_yaml: &str, was_installed: bool) -> io::Result<()> {
     let lock = Lock::take(&Paths::new("/".into()))?;
     let partition = Partition::open_writable(&lock, device)?;
-    if NodeYaml::parse(node_yaml.as_bytes()).missing_key().is_some() {
+    let leaves_cluster = NodeYaml::parse(node_yaml.as_bytes()).missing_key().is_some();
+    if leaves_cluster {
         remove_filler(&partition)?;
         let entries: Vec<_> = fs::read_dir(partition.path(""))?.collect::<io::Result<_>>()?;
         for entry in entries.iter().filter(|entry| !stays(&entry.file_name().to_string_lossy())) {

@@ -53,7 +53,8 @@ pub fn store(paths: &Paths, lock: &Lock, state: &mut State) {
 /// `node_yaml` with the copies that it lacks; `None` if there is nothing to store.
 fn with_copies(state: &State, node_yaml: &[u8], is_on_trial: bool) -> Option<Zeroizing<Vec<u8>>> {
     if is_on_trial {
-        state.keys().filter(|keys| keys.replacing(node_yaml).is_some())?.mirrored(node_yaml).map(Zeroizing::new)
+        let new_keys = state.keys().filter(|keys| keys.replacing(node_yaml).is_some())?;
+        new_keys.mirrored(node_yaml).map(Zeroizing::new)
     } else {
         state.following(node_yaml).map(Zeroizing::new)
     }

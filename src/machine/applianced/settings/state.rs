@@ -78,12 +78,12 @@ pub fn replace_last_good(paths: &Paths, content: &[u8]) {
 
     let path = paths.last_good_node_yaml();
     let reduced = Zeroizing::new(legacy_last_good::reduced(content));
-    let whole = if *reduced == content {
+    let whole_updated = if *reduced == content {
         files::ignore_missing(fs::remove_file(whole_last_good(paths)))
     } else {
         files::replace_bytes(&whole_last_good(paths), content, true, Location::State)
     };
-    if let Err(error) = whole.and_then(|()| files::replace_bytes(&path, &reduced, true, Location::State)) {
+    if let Err(error) = whole_updated.and_then(|()| files::replace_bytes(&path, &reduced, true, Location::State)) {
         // An outdated file could bring back a login that the owner has removed since.
         files::remove_or_warn(&path, "a boot with a bad node.yaml may use this outdated one");
         warn!("unable to write {}: {}; a boot with a bad node.yaml has no good one", path.display(), reason(&error));

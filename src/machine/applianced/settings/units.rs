@@ -43,7 +43,9 @@ impl Mirror {
         let Mirror { mut table, copied, mut hidden } = self.clone();
         for name in copied.keys().filter(|name| !wanted.contains_key(*name)) {
             table.remove(name);
-            table.extend(hidden.remove_entry(name));
+            if let Some(original) = hidden.remove(name) {
+                table.insert(name.clone(), original);
+            }
         }
         for (name, content) in wanted.iter().filter(|(name, content)| copied.get(*name) != Some(content)) {
             let replaced = table.insert(name.clone(), content.clone());
@@ -123,7 +125,7 @@ fn check() -> base::Result<Vec<Finding>> {
         .collect())
 }
 
-/// Reads the files of a directory that are not hidden; none if it does not exist.
+/// Reads the files of a directory, except those whose names begin with a dot; none if it does not exist.
 pub fn read(directory: &Path) -> io::Result<Files> {
     let entries = match fs::read_dir(directory) {
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => return Ok(Files::new()),
@@ -144,8 +146,12 @@ pub fn write(directory: &Path, old: &Files, new: &Files) -> io::Result<()> {
     for name in old.keys().filter(|name| !new.contains_key(*name) && directory.join(name).exists()) {
         fs::remove_file(directory.join(name))?;
     }
-    let mut changed = new.iter().filter(|(name, content)| old.get(*name) != Some(content));
-    changed.try_for_each(|(name, content)| replace_bytes(&directory.join(name), content, true, Location::Run))
+    for (name, content) in new {
+        if old.get(name) != Some(content) {
+            replace_bytes(&directory.join(name), content, true, Location::Run)?;
+        }
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -50,10 +50,10 @@ pub fn number(name: &str, key: &str) -> u64 {
 /// Examines the disk with this name; `None` if it cannot be opened.
 pub fn probe(name: &str) -> Option<Disk> {
     let path = PathBuf::from(format!("/dev/{name}"));
-    let read = reader(&path).ok()?;
+    let read_device = reader(&path).ok()?;
     let is_supported = number(name, "queue/logical_block_size") == SECTOR_BYTES;
     // A disk with another sector size is listed, but as one without a partition table.
-    let read = |offset, length| if is_supported { read(offset, length) } else { None };
+    let read = |offset, length| if is_supported { read_device(offset, length) } else { None };
     Some(Disk::probe(path, number(name, "size"), number(name, "ro") != 0, read))
 }
 

@@ -40,8 +40,10 @@ fn is_named(path: &Path, name: &str) -> bool {
 /// Reads the markers at the top of `data`, and whether anything else is there.
 pub fn read_markers(data: &Path, facts: &mut Facts) {
     facts.markers = Marker::ALL.into_iter().filter_map(|marker| read_marker(data, marker)).collect();
-    let names = || Marker::ALL.map(Marker::file_name).into_iter().chain(["lost+found"]);
-    facts.has_state = entries(data).any(|path| !names().any(|name| is_named(&path, name)));
+    let is_state = |path: &Path| {
+        !is_named(path, "lost+found") && !Marker::ALL.iter().any(|marker| is_named(path, marker.file_name()))
+    };
+    facts.has_state = entries(data).any(|path| is_state(&path));
 }
 
 /// The marker with its text, if it exists. A marker that cannot be read still exists, and names no disk.
@@ -79,7 +81,9 @@ pub fn copy_node(data: &Path, var: &Path) {
         if copy_tree(&path, &copy).is_err() {
             // This only frees the memory of a partial copy.
             drop(fs::remove_file(&copy).or_else(|_| fs::remove_dir_all(&copy)));
-            is_complete &= !VITAL_FILES.iter().any(|name| is_named(&path, name));
+            if VITAL_FILES.iter().any(|name| is_named(&path, name)) {
+                is_complete = false;
+            }
         }
     }
 
@@ -149,6 +153,7 @@ fn with_progress(display: Display, from: &Path, to: &Path, copy: impl FnOnce() -
             }
         }));
         let copied = copy();
+        // Closing the channel ends the thread.
         drop(running);
         copied
     })

@@ -103,7 +103,11 @@ impl Esp {
 
     /// Makes and performs the plans in turn, each from the files that the one before has left.
     pub fn change(&self, running: &Version, plans: &[Plan]) -> io::Result<()> {
-        plans.iter().try_for_each(|plan| self.perform(&plan(&self.facts()?, running), None))
+        for plan in plans {
+            let actions = plan(&self.facts()?, running);
+            self.perform(&actions, None)?;
+        }
+        Ok(())
     }
 
     /// Performs a plan. Only an install's plan needs `payload`.

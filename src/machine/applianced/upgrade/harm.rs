@@ -21,9 +21,9 @@ const PAUSE: Duration = Duration::from_secs(10);
 pub(super) fn record(paths: &Paths, running: &Version, failed: impl IntoIterator<Item = Check>) {
     let Some(baseline) = stored_baseline(paths) else { return };
     if baseline.version == running.to_string() && baseline.is_of_upgrade() {
-        let mut harm = Harm::possible(running, &baseline, harm(paths));
-        harm.blame(failed);
-        store_harm(paths, &harm);
+        let mut possible = Harm::possible(running, &baseline, harm(paths));
+        possible.blame(failed);
+        store_harm(paths, &possible);
     }
 }
 
@@ -85,6 +85,6 @@ fn block_if_turned_off(paths: &Paths, harm: &Harm, results: &Results) {
 /// Whether the owner has stopped, disabled or removed the unit `name`.
 fn is_turned_off(paths: &Paths, name: &str) -> bool {
     let Some(status) = supervisor::status().filter(|status| status.goal.is_none()) else { return false };
-    status.units.iter().all(|unit| unit.name != name)
-        || unit_checks::stopped_by_owner(&status.units, &own_units::present(paths)).contains(name)
+    let is_removed = status.units.iter().all(|unit| unit.name != name);
+    is_removed || unit_checks::stopped_by_owner(&status.units, &own_units::present(paths)).contains(name)
 }

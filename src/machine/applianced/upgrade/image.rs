@@ -48,7 +48,7 @@ impl<'a> NewImage<'a> {
 
         // One trusted signature is enough. The appended SSH signature is checked only if the manifest's own signature
         // is not accepted.
-        let (manifest, appended) = match (Manifest::parse(&start, &running.product, &keys), appended) {
+        let (manifest, signature_to_check) = match (Manifest::parse(&start, &running.product, &keys), appended) {
             (Err(_), Some(appended)) => (Manifest::parse_unverified(&start, &running.product)?, Some(appended)),
             (manifest, _) => (manifest?, None),
         };
@@ -59,16 +59,16 @@ impl<'a> NewImage<'a> {
         // The digest covers the bytes of the manifest that were parsed. A second read could find a changed file.
         let parsed = start.get(..manifest.length).unwrap_or_default();
         let signatures = Signatures { manifest: String::from_utf8_lossy(parsed).into_owned(), signer };
-        let mut appended_check = appended.map(|text| (text, Sha512::new_with_prefix(parsed)));
+        let mut appended_check = signature_to_check.map(|text| (text, Sha512::new_with_prefix(parsed)));
         let image = NewImage { manifest, signatures, paths, demand: k3s_binary::demand(paths), file, progress };
 
-        let digest = |chunk: &[u8]| {
+        let hash_chunk = |chunk: &[u8]| {
             if let Some((_, digest)) = &mut appended_check {
                 digest.update(chunk);
             }
             Ok(())
         };
-        image.read(Stage::Verify, digest).map_err(unreadable)?;
+        image.read(Stage::Verify, hash_chunk).map_err(unreadable)?;
         if let Some((text, digest)) = appended_check {
             ssh_signature::verify(&text, &digest.finalize(), &keys)?;
         }

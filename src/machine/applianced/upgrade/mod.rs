@@ -234,17 +234,17 @@ mod tests {
     #[test]
     fn the_status_says_why_the_boot_loader_has_skipped_an_image() {
         let machine = Machine::new();
-        let line = || {
+        let status_line = || {
             assert!(command(&machine.paths, &["trial-boot"]).is_ok());
             machine.status().unwrap().text(&"2".parse().unwrap())
         };
         let reboot = || appliance_status::update(&machine.paths, |status| status.upgrade = None).unwrap();
         machine.install(&file("4", b"image"), &drop).unwrap();
-        assert_eq!(line(), "2; the next start tries 4");
+        assert_eq!(status_line(), "2; the next start tries 4");
         reboot();
         // Neither a cleanup nor a second run of the unit changes the line.
         fs::write(machine.root.path().join("esp/EFI/clusteros/3.new"), "").unwrap();
-        for line in [line(), line()] {
+        for line in [status_line(), status_line()] {
             assert!(line.starts_with("2 again, because the boot loader has skipped 4: the firmware cannot"), "{line}");
         }
 
@@ -252,16 +252,16 @@ mod tests {
         machine.esp().perform(&plan, None).unwrap();
         fs::write(machine.root.path().join("esp/EFI/clusteros/4.efi"), "damaged").unwrap();
         reboot();
-        assert!(line().ends_with("skipped 4: its files do not load; install it again"));
+        assert!(status_line().ends_with("skipped 4: its files do not load; install it again"));
         machine.install(&file("4", b"image"), &drop).unwrap();
         assert_eq!(machine.files(), ["2.efi", "4.efi", "clusteros-2.conf", "clusteros-4+3.conf"]);
-        assert_eq!(line(), "2; the next start tries 4");
+        assert_eq!(status_line(), "2; the next start tries 4");
 
         // The boot loader of a stick does not see this ESP.
         reboot();
         let stick = |disks: &mut Disks| disks.boot = "/dev/sda".into();
         appliance_status::update(&machine.paths, |status| status.disks.iter_mut().for_each(stick)).unwrap();
-        assert_eq!(line(), "2; the next start tries 4");
+        assert_eq!(status_line(), "2; the next start tries 4");
     }
 
     #[test]
@@ -351,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_keeps_an_image_whose_k3s_may_migrate_its_data_also_if_it_was_not_ready() {
+    fn a_possible_migration_of_k3s_data_prevents_the_rollback_of_a_server() {
         let machine = Machine::new();
         let paths = &machine.paths;
         for path in [paths.k3s_address(), K3S_SETUP.path(paths), machine.root.path().join("usr/bin/conntrack")] {
