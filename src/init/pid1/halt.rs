@@ -90,7 +90,7 @@ mod tests {
     use super::disk_mount_points;
 
     #[test]
-    fn disks_are_found_where_they_are() {
+    fn mount_points_of_disks_are_listed_last_first() {
         let text = "1 0 8:2 / / rw - ext4 /dev/sda2 rw\n2 1 0:3 / /run rw - tmpfs tmpfs rw\nnonsense\n\
                     3 1 8:1 / /mnt/my\\040disk rw shared:1 - ext4 /dev/sda1 rw\n";
         assert_eq!(disk_mount_points(text).collect::<Vec<_>>(), ["/mnt/my disk", "/"]);

@@ -26,6 +26,7 @@ pub fn set_alarm(seconds: u32) {
 
 /// Decodes how a process exited from the status that `wait` returns.
 pub fn decode_wait_status(status: i32) -> ExitReason {
+    // The low seven bits are the signal that killed the process, or 0. The second byte is the exit code.
     match status & 0x7f {
         0 => ExitReason::Code(u8::try_from(status >> 8 & 0xff).unwrap_or(u8::MAX)),
         signal => ExitReason::Signal { signal: Signal(signal), core: status & CORE_DUMP_BIT != 0 },

@@ -123,7 +123,11 @@ impl Processes {
 
     /// Applies the new unit ids after a reload. Processes of removed units are dropped, and count as orphans.
     pub fn renumber(&mut self, moves: &IdMap) {
-        self.all.retain(|_, process| moves.of(process.unit).inspect(|now| process.unit = *now).is_some());
+        self.all.retain(|_, process| {
+            let Some(new_id) = moves.of(process.unit) else { return false };
+            process.unit = new_id;
+            true
+        });
     }
 
     /// Records a change of `pid` for the next snapshot.

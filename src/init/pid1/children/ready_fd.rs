@@ -20,7 +20,9 @@ pub struct ReadyFd {
 
 impl Drop for ReadyFd {
     fn drop(&mut self) {
-        self.read.take().into_iter().for_each(received_fds::close_socket);
+        if let Some(socket) = self.read.take() {
+            received_fds::close_socket(socket);
+        }
     }
 }
 
@@ -67,7 +69,7 @@ impl ReadyFd {
         let Some(from) = &self.read else { return ReadOutcome::End };
 
         // Data that comes with descriptors is not read: PID 1 expects no descriptors, and would have to close them.
-        let mut read = || match received_fds::peek(from, &mut bytes, false)? {
+        let mut try_read = || match received_fds::peek(from, &mut bytes, false)? {
             PeekedMessage { has_descriptors: true, .. } => Ok(None),
             PeekedMessage { length, .. } => {
                 descriptor::read_once(from, bytes.get_mut(..length).unwrap_or_default()).map(Some)
@@ -75,8 +77,9 @@ impl ReadyFd {
         };
 
         // An error closes the descriptor, so a failed read is retried first.
-        let read = read().or_else(|errno| if would_block(errno) { Err(errno) } else { read() });
-        match read {
+        let result = try_read().or_else(|errno| if would_block(errno) { Err(errno) } else { try_read() });
+        match result {
+            // The unit has passed descriptors.
             Ok(None) => ReadOutcome::Noise,
             Ok(Some(0)) => ReadOutcome::End,
             Ok(Some(length)) => {

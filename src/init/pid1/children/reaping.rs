@@ -69,14 +69,15 @@ impl Reaping {
         reaping.epoll = retry_once(|| Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)).ok();
         let mut lacks_pidfd = false;
         // These pids are not reused yet: a child that exits now is reaped by the loop.
-        let others = pids.filter(|pid| process::is_child(*pid) && !held.iter().any(|(known, _)| known == pid));
+        let without_pidfd = pids.filter(|pid| process::is_child(*pid) && !held.iter().any(|(known, _)| known == pid));
         let open = |pid| match Pidfd::of(pid)? {
             descriptor if own_limits::is_scarce(&descriptor.as_fd()) => Err(Errno::EMFILE),
             descriptor => Ok(descriptor),
         };
-        let others: Vec<(i32, Result<Pidfd, Errno>)> = others.map(|pid| (pid, open(pid))).collect();
+        let opened: Vec<(i32, Result<Pidfd, Errno>)> = without_pidfd.map(|pid| (pid, open(pid))).collect();
+        let inherited = held.into_iter().map(|(pid, descriptor)| (pid, Ok(Pidfd::from(descriptor))));
 
-        for (pid, descriptor) in held.into_iter().map(|(pid, held)| (pid, Ok(held.into()))).chain(others) {
+        for (pid, descriptor) in inherited.chain(opened) {
             match descriptor.and_then(|descriptor| reaping.watch(pid, &descriptor, false).map(|()| descriptor)) {
                 Ok(descriptor) => reaping.hold(pid, descriptor),
                 Err(_) => lacks_pidfd = true,
@@ -134,8 +135,10 @@ impl Reaping {
 
         if let Err(errno) = watched {
             // Without a pidfd, the child is reaped by the loop, so its pid is not reused yet.
-            let by_number = || signal::send(spawned.pid, SIGKILL);
-            let _ = descriptor.as_ref().map_or_else(by_number, |descriptor| descriptor.send(SIGKILL));
+            let _ = match &descriptor {
+                Some(descriptor) => descriptor.send(SIGKILL),
+                None => signal::send(spawned.pid, SIGKILL),
+            };
             return Err(errno);
         }
 
@@ -173,7 +176,12 @@ impl Reaping {
     }
 
     pub fn descriptor(&self) -> Option<RawFd> {
-        self.epoll.as_ref().filter(|_| !self.held.is_empty()).map(|epoll| epoll.0.as_raw_fd())
+        self.active_epoll().map(|epoll| epoll.0.as_raw_fd())
+    }
+
+    /// `epoll`, if it has a pidfd to report on.
+    fn active_epoll(&self) -> Option<&Epoll> {
+        if self.held.is_empty() { None } else { self.epoll.as_ref() }
     }
 
     /// When to call [`Reaping::take_reaped`] even if the descriptor is not ready.
@@ -185,16 +193,26 @@ impl Reaping {
     /// unknown. Each is returned until [`Reaping::forget`] is called.
     pub fn take_reaped(&mut self, now: Time) -> Vec<(i32, Option<ExitReason>)> {
         let mut exited = self.polled.exited(now);
-        let Some(epoll) = self.epoll.as_ref().filter(|_| !self.held.is_empty()) else { return exited };
+        let Some(epoll) = self.active_epoll() else { return exited };
+
         let mut events = [EpollEvent::empty(); MAX_EXITS_PER_TURN];
         let count = retry_once(|| epoll.wait(&mut events, EpollTimeout::ZERO)).unwrap_or(0);
         let expired: Vec<i32> = self.unreaped.extract_if(.., |(_, until)| *until <= now).map(|(pid, _)| pid).collect();
-        let reported = events.iter().take(count).filter_map(|event| {
-            Some((i32::try_from(event.data()).ok()?, event.events().contains(EpollFlags::EPOLLHUP)))
-        });
-        let reported = reported.filter(|(pid, _)| !expired.contains(pid));
-        let all = reported.chain(expired.iter().map(|pid| (*pid, true)));
-        exited.extend(all.filter_map(|(pid, is_last_report)| Some((pid, self.exit_reason(pid, is_last_report, now)?))));
+
+        for event in events.iter().take(count) {
+            let Ok(pid) = i32::try_from(event.data()) else { continue };
+            let has_hung_up = event.events().contains(EpollFlags::EPOLLHUP);
+            if !expired.contains(&pid)
+                && let Some(how) = self.exit_reason(pid, has_hung_up, now)
+            {
+                exited.push((pid, how));
+            }
+        }
+        for pid in expired {
+            if let Some(how) = self.exit_reason(pid, true, now) {
+                exited.push((pid, how));
+            }
+        }
         exited
     }
 

@@ -60,6 +60,9 @@ fn is_ignored(pid: i32, signal: i32) -> bool {
         let digits = status.lines().find_map(|line| line.strip_prefix(key)).unwrap_or_default();
         u64::from_str_radix(digits.trim(), 16).is_ok_and(|set| SignalSet(set).has(signal))
     };
-    // Either the process ignores the signal, or the default is to ignore it and it is neither caught nor blocked.
-    is_listed("SigIgn:") || IGNORED_BY_DEFAULT.has(signal) && !is_listed("SigCgt:") && !is_listed("SigBlk:")
+    if is_listed("SigIgn:") {
+        return true;
+    }
+    // The default action applies unless the signal is caught or blocked.
+    IGNORED_BY_DEFAULT.has(signal) && !is_listed("SigCgt:") && !is_listed("SigBlk:")
 }

@@ -101,6 +101,7 @@ impl Sweep {
 
         let Some(children) = children() else {
             let must_wait = wanted == SIGTERM && self.stopped_groups.iter().any(StoppedGroup::has_members);
+            // The pid 0 stands for all processes.
             if !must_wait && self.signalled.insert((0, wanted)) {
                 let _ = signal::send_all(wanted);
             }
@@ -116,10 +117,11 @@ impl Sweep {
 
         for pid in &self.left {
             let is_new = self.signalled.insert((*pid, wanted));
-            if is_new && !(wanted == SIGTERM && self.has_stop_signal(*pid)) {
-                // The child is not reaped yet, so its pid cannot be reused.
-                refused_signals::report(*pid, signal::send(*pid, wanted));
+            if !is_new || (wanted == SIGTERM && self.has_stop_signal(*pid)) {
+                continue;
             }
+            // The child is not reaped yet, so its pid cannot be reused.
+            refused_signals::report(*pid, signal::send(*pid, wanted));
         }
 
         Some(self.left.len())
@@ -172,7 +174,8 @@ pub fn read_children(path: impl AsRef<Path>) -> Option<Vec<i32>> {
         }
         let current = read_again(&file, &last);
         let is_complete = last.is_subset(&current);
-        all.append(&mut std::mem::replace(&mut last, current));
+        all.append(&mut last);
+        last = current;
         if is_complete {
             break;
         }

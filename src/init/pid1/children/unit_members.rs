@@ -78,11 +78,11 @@ impl Member {
 /// Whether `group` still has a process. `None` if that is not known, because a process with the pid `group` exists.
 /// That is either the group's leader, or another process that reused the pid after the group was gone.
 fn group_has_process(group: Pid) -> Option<bool> {
-    let gone = |sent| sent == Err(Errno::ESRCH);
-    match gone(signal::send_group(group.0, 0)) {
-        true => Some(false),
-        false => gone(signal::send(group.0, 0)).then_some(true),
+    if signal::send_group(group.0, 0) == Err(Errno::ESRCH) {
+        return Some(false);
     }
+    let is_pid_free = signal::send(group.0, 0) == Err(Errno::ESRCH);
+    is_pid_free.then_some(true)
 }
 
 /// The children that PID 1 has not created itself. They are listed at the first use.
@@ -231,7 +231,7 @@ impl Node {
         let Some(unit) = self.machine.unit(id) else {
             return Event::LeftoversFound { unit: id, left: false, new_main: None };
         };
-        let wanted = [self.machine.stop_signal(id).unwrap_or(unit.stop_signal).0, libc::SIGCONT];
+        let stop_signals = [self.machine.stop_signal(id).unwrap_or(unit.stop_signal).0, libc::SIGCONT];
         let in_group = self.group_is_alive(id, group) || members.iter().any(|member| member.group == group.0);
 
         if scope == SignalScope::None {
@@ -242,18 +242,22 @@ impl Node {
         }
 
         if scope == SignalScope::All && unit.waits_for(in_group, false) {
-            for wanted in wanted {
+            for wanted in stop_signals {
                 refused_signals::report(group.0, signal::send_group(group.0, wanted));
             }
         }
 
         let others: Vec<Member> = members.into_iter().filter(|member| member.group != group.0).collect();
         let left = unit.waits_for(in_group, !others.is_empty());
+
+        // Each process gets the stop signal once. Those that have exited are forgotten.
         let known = std::mem::take(&mut self.stop_signalled);
         self.stop_signalled = known.into_iter().filter(|(pid, started)| Member::exists(*pid, *started)).collect();
         for member in &others {
             if self.stop_signalled.insert((member.pid, member.started)) {
-                wanted.into_iter().for_each(|wanted| member.signal(wanted));
+                for wanted in stop_signals {
+                    member.signal(wanted);
+                }
             }
         }
 
@@ -280,9 +284,11 @@ impl Node {
     /// `pid` has left the group, sends it to `pid`, too.
     pub(crate) fn signal_joined(&self, pid: Pid, group: Pid, signal: i32) {
         let is_in_group = self.reaping.signal(pid.0, 0).is_ok() && process::group(pid.0) == Some(group.0);
-        // As long as `pid` is in the group, the group id is not reused.
         let unit = self.processes.get(&pid.0).map(|process| process.unit);
-        if is_in_group || unit.map_or(group_has_process(group) == Some(true), |unit| self.group_is_alive(unit, group)) {
+        // As long as `pid` is in the group, the group id is not reused.
+        let is_alive =
+            is_in_group || unit.map_or(group_has_process(group) == Some(true), |unit| self.group_is_alive(unit, group));
+        if is_alive {
             refused_signals::report(group.0, signal::send_group(group.0, signal));
         }
         if !is_in_group {
@@ -325,7 +331,7 @@ mod tests {
     use sys::process;
 
     #[test]
-    fn a_process_is_read_whatever_it_calls_itself() {
+    fn stat_is_parsed_even_with_parentheses_in_the_name() {
         let stat = "7 (a) S (b) S 1 5 7 0 -1 4194368 1 0 0 0 0 0 0 0 20 0 1 0 4242 1000 100";
         let expected = Member { pid: 7, name: "a) S (b".to_owned(), group: 5, execed: false, started: 4242 };
         assert_eq!(Member::parse(7, stat.as_bytes()), Some(expected));

@@ -78,7 +78,7 @@ impl Child {
             // a tracer still holds the process.
             wait.watch(pidfd, false, false);
         }
-        if let Some(pipe) = self.exec_pipe().filter(|_| with_exec) {
+        if with_exec && let Some(pipe) = self.exec_pipe() {
             wait.add(pipe);
         }
     }
@@ -112,17 +112,22 @@ impl Child {
     /// Sends `signal`. If the process has no group, it gets the signal itself: it is about to create its group, or has
     /// left it.
     pub fn signal(&self, Signal(number): Signal, to: Recipient) {
-        let mut sent = match (to, &self.pidfd) {
-            (Recipient::Child, _) => Err(Errno::ESRCH),
-            (Recipient::Group, Some(pidfd)) => pidfd.send_group(number),
-            (Recipient::Group, None) => signal::send_group(self.pid, number),
+        let to_process = || match &self.pidfd {
+            Some(pidfd) => pidfd.send(number),
+            None => signal::send(self.pid, number),
         };
-        if sent == Err(Errno::ESRCH) {
-            sent = match &self.pidfd {
-                Some(pidfd) => pidfd.send(number),
-                None => signal::send(self.pid, number),
-            };
-        }
+        let to_group = || match &self.pidfd {
+            Some(pidfd) => pidfd.send_group(number),
+            None => signal::send_group(self.pid, number),
+        };
+
+        let sent = match to {
+            Recipient::Child => to_process(),
+            Recipient::Group => match to_group() {
+                Err(Errno::ESRCH) => to_process(),
+                sent => sent,
+            },
+        };
         refused_signals::report(self.pid, sent);
     }
 }

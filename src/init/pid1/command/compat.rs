@@ -86,7 +86,10 @@ impl Compat<'_> {
             // dumb-init sends SIGTERM to the command's process group. As PID 1, the shutdown terminates every process
             // anyway. The kernel does not reuse the group's id while the group has a member.
             let passed = self.0.passes(SIGTERM);
-            if let Some(signal) = passed.filter(|_| self.leaves_orphans() && self.0.recipient() == Recipient::Group) {
+            if let Some(signal) = passed
+                && self.leaves_orphans()
+                && self.0.recipient() == Recipient::Group
+            {
                 let _ = signal::send_group(pid, signal.0);
             }
             self.log(LogEvent::Forwarded(Signal(SIGTERM), passed));

@@ -239,7 +239,8 @@ impl Wrapper {
             None if self.launch.is_some() => Some(RETRY_DELAY),
             None => (self.age == Age::Young).then_some(SETTLE_DELAY),
         };
-        if !self.wait(limit) && is_idle && self.age == Age::Young {
+        let timed_out = !self.wait(limit);
+        if timed_out && is_idle && self.age == Age::Young {
             self.settle();
         }
     }
@@ -381,7 +382,8 @@ impl Wrapper {
         {
             self.handle_exit(child.pid, how);
         }
-        if !std::mem::take(&mut self.has_more_exits) && self.kernel_reaps {
+        let has_more_exits = std::mem::take(&mut self.has_more_exits);
+        if self.kernel_reaps && !has_more_exits {
             return;
         }
 

@@ -52,7 +52,9 @@ impl fmt::Display for Progress {
     /// Writes numbers, each followed by a colon. An absent one is empty.
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         for number in [self.pid, self.pidfd, self.status.map(i32::from)] {
-            number.iter().try_for_each(|number| write!(out, "{number}"))?;
+            if let Some(number) = number {
+                write!(out, "{number}")?;
+            }
             out.write_str(":")?;
         }
 

@@ -25,7 +25,8 @@ impl Wrapper {
             Command::Exited(status) => progress.status = Some(*status),
         }
 
-        if self.saved.replace(progress) != Some(progress) {
+        if self.saved != Some(progress) {
+            self.saved = Some(progress);
             let option = format!("{RESUME_COMMAND_OPTION}{progress}");
             set_command_resume_argv(reexec::command_line(&option, &self.foreign, usize::MAX));
         }

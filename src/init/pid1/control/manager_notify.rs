@@ -59,16 +59,18 @@ impl Node {
         }
 
         let is_stopping = self.machine.goal().is_some();
-        let text = if is_stopping {
-            "STOPPING=1"
-        } else if ready || self.manager.stamp.replace(self.machine.stamp()) == Some(self.machine.stamp()) {
-            // `READY=1` was sent already, or no unit has changed since the last check.
-            return;
-        } else if self.machine.is_up() {
-            "READY=1"
-        } else {
-            return;
-        };
+        if !is_stopping {
+            if ready {
+                return;
+            }
+            let stamp = Some(self.machine.stamp());
+            let is_unchanged = self.manager.stamp == stamp;
+            self.manager.stamp = stamp;
+            if is_unchanged || !self.machine.is_up() {
+                return;
+            }
+        }
+        let text = if is_stopping { "STOPPING=1" } else { "READY=1" };
 
         self.manager.retry_at = None;
         match sd_notify::send(address, text) {

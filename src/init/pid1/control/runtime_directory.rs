@@ -125,9 +125,9 @@ impl RuntimeDirectory {
         let has_lock = |base: &PathBuf| {
             lock.as_ref().is_some_and(|lock| is_same_file(lock, &numbered_path(base, number).join(LOCK_FILE)))
         };
-        let base =
-            [RUNTIME_DIR.into(), own_base()].into_iter().chain(fallback_bases()).find(has_lock).unwrap_or_else(base);
-        let directory = create(&base).and_then(|first| create_numbered(&first, number));
+        let mut candidates = [RUNTIME_DIR.into(), own_base()].into_iter().chain(fallback_bases());
+        let found = candidates.find(has_lock).unwrap_or_else(base);
+        let directory = create(&found).and_then(|first| create_numbered(&first, number));
         let held = directory.and_then(|directory| match lock {
             Some(lock) => Ok(Some(LockedDirectory::new(number, directory, Some(lock), true))),
             // Earlier versions held no lock.
@@ -507,7 +507,10 @@ fn watch(directory: &Path) -> Option<File> {
 /// Whether `path` leads to the open `file`.
 fn is_same_file(file: &File, path: &Path) -> bool {
     let id = |metadata: fs::Metadata| (metadata.dev(), metadata.ino());
-    file.metadata().map(id).ok().zip(fs::symlink_metadata(path).map(id).ok()).is_some_and(|(file, at)| file == at)
+    match (file.metadata(), fs::symlink_metadata(path)) {
+        (Ok(open), Ok(at_path)) => id(open) == id(at_path),
+        _ => false,
+    }
 }
 
 /// Removes the files of an earlier run from `directory`, which belongs to us. If another running PID 1 has its
@@ -524,11 +527,11 @@ fn clear(directory: &Path) -> io::Result<()> {
     let is_shared = entries.iter().any(|(entry, is_other_instance)| *is_other_instance || is_of_running_agent(entry));
     for (entry, is_other_instance) in entries {
         let name = entry.file_name();
+        let is_written_by_pid1 =
+            || OWN_FILES.iter().any(|own| name == *own) || name.to_str().and_then(number_of).is_some();
         if name == NOTIFY_DIR {
             remove_all(&entry.path(), |name| Path::new(NOTIFY_DIR).join(name) != Path::new(LOCK_FILE))?;
-        } else if !is_other_instance
-            && (!is_shared || OWN_FILES.iter().any(|own| name == *own) || name.to_str().and_then(number_of).is_some())
-        {
+        } else if !is_other_instance && (!is_shared || is_written_by_pid1()) {
             remove(&entry)?;
         }
     }

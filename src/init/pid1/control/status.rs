@@ -144,26 +144,25 @@ impl StatusWriter {
 
         let stamp = self.hashed(machine.stamp());
         let requests = machine.request_counts().count();
-        let due = match self.retry {
-            _ if stamp != self.stamp => {
-                let first_change = *self.first_change.get_or_insert(now);
-                let due = match machine.goal() {
-                    // During a shutdown there is no hurry: the node is gone before its document is read, or a process
-                    // waits for the node to exit.
-                    Some(_) => first_change + MIN_WRITE_INTERVAL,
-                    None if requests == self.requests && is_busy => first_change + MIN_WRITE_INTERVAL,
-                    None if requests == self.requests && !self.skips_debounce => first_change + DEBOUNCE,
-                    None => first_change,
-                };
-                let interval =
-                    if first_change < self.awaited_until { self.prompt_interval } else { MIN_WRITE_INTERVAL };
-                self.last.map_or(due, |last| due.max(last + interval))
-            }
-            Some(due) => due,
-            None => {
-                self.due = None;
-                return;
-            }
+        let due = if stamp != self.stamp {
+            let first_change = *self.first_change.get_or_insert(now);
+            let has_new_request = requests != self.requests;
+            let earliest = match machine.goal() {
+                // During a shutdown there is no hurry: the node is gone before its document is read, or a process waits
+                // for the node to exit.
+                Some(_) => first_change + MIN_WRITE_INTERVAL,
+                None if has_new_request => first_change,
+                None if is_busy => first_change + MIN_WRITE_INTERVAL,
+                None if self.skips_debounce => first_change,
+                None => first_change + DEBOUNCE,
+            };
+            let interval = if first_change < self.awaited_until { self.prompt_interval } else { MIN_WRITE_INTERVAL };
+            self.last.map_or(earliest, |last| earliest.max(last + interval))
+        } else if let Some(retry) = self.retry {
+            retry
+        } else {
+            self.due = None;
+            return;
         };
 
         if due > now {

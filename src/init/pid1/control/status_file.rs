@@ -75,16 +75,23 @@ impl StatusFile {
 
     /// Writes `text` into the spare file that is not the present document, and returns its path.
     fn write_spare(&self, text: &str) -> Option<PathBuf> {
-        SPARES.iter().map(|name| self.path.with_file_name(name)).find(|path| {
-            let Ok(spare) = open(path, &mut File::options()) else { return false };
+        for name in SPARES {
+            let path = self.path.with_file_name(name);
+            let Ok(spare) = open(&path, &mut File::options()) else { continue };
+            let Ok(metadata) = spare.metadata() else { continue };
             // The spare file that is the present document has a second link.
-            let Some(metadata) = spare.metadata().ok().filter(|metadata| metadata.nlink() == 1) else { return false };
+            if metadata.nlink() != 1 {
+                continue;
+            }
 
             // Padded, since a shorter file would give up its space.
             let mut padded = text.as_bytes().to_vec();
             padded.resize(text.len().max(metadata.len().try_into().unwrap_or(0)), b' ');
-            spare.write_all_at(&padded, 0).is_ok()
-        })
+            if spare.write_all_at(&padded, 0).is_ok() {
+                return Some(path);
+            }
+        }
+        None
     }
 }
 

@@ -277,9 +277,11 @@ impl LogPipes {
             let _ = descriptor::make_world_writable(write);
         }
         // An earlier process may have set `O_NONBLOCK` on the write end, which all processes of the unit share.
-        if std::mem::replace(&mut pipe.used, true) {
+        if pipe.used {
             let _ = descriptor::clear_status_flags(write);
         }
+        pipe.used = true;
+
         if role == Role::Main {
             self.announce(unit, true);
         }
@@ -308,7 +310,9 @@ impl LogPipes {
         // Unlike FIONREAD, poll does not take the lock of a pipe, which a writer may hold for ever in splice(2).
         let mut wait = Wait::default();
         self.pipes.iter().filter(|pipe| pipe.write.is_some()).for_each(|pipe| wait.add(pipe.read.as_raw_fd()));
-        u64::try_from(last_progress.as_millis()).ok().filter(|_| wait.sleep(Some(Duration::ZERO)) == Ok(true))
+        let since = u64::try_from(last_progress.as_millis()).ok()?;
+        let has_unread_lines = wait.sleep(Some(Duration::ZERO)) == Ok(true);
+        has_unread_lines.then_some(since)
     }
 
     /// Whether `logd` waits for the reader of our output. If that reader is stuck, `logd` stops waiting by itself.

@@ -59,9 +59,9 @@ pub fn arm(platform: Platform, foreign: &[ForeignChild]) {
 /// The arguments that start our program as the reaper.
 fn reaper_arguments(platform: Platform, foreign: &[ForeignChild]) -> Vec<CString> {
     let fixed = [crate::logs::logger::PROGRAM, "--mode", platform.word(), "--rescue"];
-    let fixed =
-        fixed.map(str::to_owned).into_iter().chain(foreign.iter().map(|child| format!("{SPARE_OPTION}{child}")));
-    fixed.filter_map(|word| CString::new(word).ok()).collect()
+    let spared = foreign.iter().map(|child| format!("{SPARE_OPTION}{child}"));
+    let words = fixed.map(str::to_owned).into_iter().chain(spared);
+    words.filter_map(|word| CString::new(word).ok()).collect()
 }
 
 /// `--rescue`: reaps in the place of a crashed init. Returns the exit status.
@@ -118,15 +118,15 @@ pub fn reap(platform: Platform, foreign: Vec<ForeignChild>) -> u8 {
         let limit = deadline.map(|until| Duration::from_nanos(until.saturating_sub(clock::boottime())));
         wait.clear();
         match &signals {
-            Ok(signals) => wait.add(signals.as_raw_fd()),
+            Ok(signals) => {
+                wait.add(signals.as_raw_fd());
+                let _ = wait.sleep(limit);
+            }
             // Without a descriptor for signals, a pending SIGCHLD does not end the wait, so children are checked once a
             // second.
             Err(_) => {
                 let _ = wait.sleep(Some(Duration::from_secs(1)));
             }
-        }
-        if signals.is_ok() {
-            let _ = wait.sleep(limit);
         }
 
         while let Some(received) = signals.as_ref().ok().and_then(Signals::next) {

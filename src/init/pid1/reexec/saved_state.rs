@@ -183,19 +183,17 @@ impl SavedProcess {
     pub fn read(name: &str, codec: &mut Codec<'_>) -> Option<SavedProcess> {
         let mut gone = false;
         codec.defaulted("gone", &mut gone);
-        let pid = name.parse().ok().filter(|pid| *pid > 1);
-        match pid {
-            _ if gone => None,
-            Some(pid) => {
-                let mut saved_process = SavedProcess { pid: Pid(pid), ..SavedProcess::default() };
-                saved_process.visit(codec);
-                Some(saved_process)
-            }
-            None => {
-                codec.refuse(|of| format!("{name} is no {of}"));
-                None
-            }
+        if gone {
+            return None;
         }
+        let Some(pid) = name.parse::<i32>().ok().filter(|pid| *pid > 1) else {
+            codec.refuse(|of| format!("{name} is no {of}"));
+            return None;
+        };
+
+        let mut saved_process = SavedProcess { pid: Pid(pid), ..SavedProcess::default() };
+        saved_process.visit(codec);
+        Some(saved_process)
     }
 
     /// Writes the section of the process `pid`; with `None`, the section tells that the process is gone.
@@ -214,12 +212,17 @@ impl SavedProcess {
 impl SavedNode {
     /// All descriptors that the snapshot names.
     pub fn descriptors(&self) -> impl Iterator<Item = RawFd> {
-        let exec = self.processes.iter().flat_map(|saved_process| {
+        let of_processes = self.processes.iter().flat_map(|saved_process| {
             saved_process.exec.into_iter().chain(saved_process.ready_fd).chain(saved_process.pidfd)
         });
         let pipes = self.sockets_and_pipes.pipes.iter().flat_map(|pipe| std::iter::once(pipe.read).chain(pipe.write));
         let sockets = self.sockets_and_pipes.sockets.iter().map(|socket| socket.number);
-        exec.chain(pipes).chain(sockets).chain(self.stage).chain(self.lock).chain(self.inherited.iter().copied())
+        of_processes
+            .chain(pipes)
+            .chain(sockets)
+            .chain(self.stage)
+            .chain(self.lock)
+            .chain(self.inherited.iter().copied())
     }
 }
 
@@ -258,6 +261,7 @@ mod tests {
     use units::unit::snapshot::DELTA_MARKER;
     use units::unit::{ReloadEffect, Role, Snapshot, Unit};
 
+    /// Every section of the saved state survives a round trip through the text of a snapshot.
     #[test]
     fn it_comes_back_as_it_was() {
         let table = Table { units: vec![Unit::new("a", vec!["x".into()]), Unit::new("b.c", vec!["x".into()])] };

@@ -35,7 +35,8 @@ pub fn run(appliance: bool) -> (Vec<String>, Option<String>) {
     let (facts, mounts) = facts(appliance);
     let steps = plan(&facts);
     let changes_mounts = steps.iter().any(|step| matches!(step.action, BootAction::Mount { .. }));
-    (perform(steps), mounts.filter(|_| !changes_mounts))
+    let failures = perform(steps);
+    (failures, if changes_mounts { None } else { mounts })
 }
 
 /// Collects the facts that the plan depends on. Also returns the text of [`MOUNTINFO`], if it was read.
@@ -102,7 +103,8 @@ fn attempt(action: &BootAction, modules: &mut Modules) -> Result<(), String> {
             // An older kernel refuses an unknown option with EINVAL. So try all `newer` options, then one fewer each
             // time.
             let is_understood = |result: &Result<(), Errno>| *result != Err(Errno::EINVAL);
-            match (1..=newer.len()).rev().map(mount_with).find(is_understood).unwrap_or_else(|| mount_with(0)) {
+            let with_newer_options = (1..=newer.len()).rev().map(mount_with).find(is_understood);
+            match with_newer_options.unwrap_or_else(|| mount_with(0)) {
                 // The same file system is already mounted there.
                 Ok(()) | Err(Errno::EBUSY) => Ok(()),
                 Err(errno) => Err(format!("unable to mount {fstype} on {target}: {}", errno.desc())),
@@ -273,8 +275,8 @@ mod tests {
             steps.push(hostname);
 
             let failed = perform(steps);
-            let cgroups_elsewhere = |failure: &&String| !failure.starts_with("unable to mount cgroup2");
-            assert_eq!(failed.iter().filter(cgroups_elsewhere).count(), 0, "{failed:?}");
+            let is_not_about_cgroups = |failure: &&String| !failure.starts_with("unable to mount cgroup2");
+            assert_eq!(failed.iter().filter(is_not_about_cgroups).count(), 0, "{failed:?}");
 
             let mounted = mount_points(&fs::read_to_string(MOUNTINFO).expect("mounted"));
             for point in ["/proc", "/sys", "/dev", "/dev/pts", "/dev/shm", "/run", "/tmp"] {
@@ -288,14 +290,14 @@ mod tests {
 
             let before = fs::read_to_string(MOUNTINFO).expect("read");
             let (failed, _) = run(true);
-            assert_eq!(failed.iter().filter(cgroups_elsewhere).count(), 0, "{failed:?}");
+            assert_eq!(failed.iter().filter(is_not_about_cgroups).count(), 0, "{failed:?}");
             let after = fs::read_to_string(MOUNTINFO).expect("read");
             assert_eq!(before, after);
         });
     }
 
     #[test]
-    fn a_container_that_lacks_everything_gets_what_can_be_had() {
+    fn an_empty_container_gets_its_missing_mounts_once() {
         in_an_empty_root("container", || {
             fs::create_dir("/dev").expect("made");
             assert!(units::boot::plan(&facts(false).0).iter().all(|step| step.severity == Severity::May));
@@ -336,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn modules_that_cannot_be_had() {
+    fn a_module_that_cannot_be_loaded_is_reported_with_the_cause() {
         let output = in_an_empty_root("modules", || {
             let wanted = |name: &str| ModuleSpec { name: name.into(), parameters: String::new() };
             let load = |name: &str| Modules::default().load(&wanted(name)).expect_err("there is none");

@@ -59,7 +59,7 @@ fn table_of(pid: i32) -> Option<PathBuf> {
         // Only PID 1 reads the default table unasked. If it has a command, it may have found no table at startup: the command
         // may be an entrypoint that wrote the table later.
         None => {
-            let has_no_table = || options.wrap.pause || !options.command.is_empty() && !holds_lock(pid);
+            let has_no_table = || options.wrap.pause || (!options.command.is_empty() && !holds_lock(pid));
             (pid == 1 && !has_no_table()).then(|| table_files::TABLE_FILE.into())
         }
     }

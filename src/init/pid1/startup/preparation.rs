@@ -58,7 +58,11 @@ pub fn adopt_orphans(options: &Options) {
 /// # Errors
 /// The exit status, if `parent` has exited already.
 pub fn follow_parent(options: &Options, parent: i32) -> Result<(), u8> {
-    let Some(signal) = options.parent_death.filter(|_| options.resume_command.is_none()) else { return Ok(()) };
+    if options.resume_command.is_some() {
+        return Ok(());
+    }
+    let Some(signal) = options.parent_death else { return Ok(()) };
+
     match process::set_parent_death_signal(parent, signal.0) {
         Ok(true) => {}
         Ok(false) => {

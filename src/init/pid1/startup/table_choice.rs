@@ -23,7 +23,10 @@ pub fn chosen_file(options: &Options) -> Option<PathBuf> {
 /// The exit status.
 pub fn refuse_nesting(options: &Options) -> Result<(), u8> {
     let file = chosen_file(options).or_else(|| options.reads_default_table.then(|| TABLE_FILE.into()));
-    let Some(file) = file.filter(|_| process::own_pid() != 1) else { return Ok(()) };
+    let Some(file) = file else { return Ok(()) };
+    if process::own_pid() == 1 {
+        return Ok(());
+    }
     let Some(runner) = nested_instance::ancestor_running(&file) else { return Ok(()) };
 
     log::error!(
@@ -54,7 +57,8 @@ fn reads_table(options: &Options) -> bool {
 pub fn read(options: &Options, host: Host) -> Result<Option<Loaded>, Failure> {
     let has_own_name = options.wrap.peer.is_none();
     // The default table is passed over, for `--units FILE` or for a command below another init. That may be a mistake.
-    if options.units.is_some() || !reads_table(options) && options.has_command() && has_own_name {
+    let is_command_below_another_init = || !reads_table(options) && options.has_command() && has_own_name;
+    if options.units.is_some() || is_command_below_another_init() {
         nested_instance::warn_of_unread_table(chosen_file(options).as_deref());
     }
     if !reads_table(options) {

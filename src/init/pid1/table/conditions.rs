@@ -68,7 +68,7 @@ mod tests {
     use super::is_off;
 
     #[test]
-    fn off_is_off_in_every_word_that_node_agent_takes() {
+    fn the_words_for_no_are_those_of_node_agent() {
         assert!(["", "0", "false", "False", "no", "OFF"].into_iter().all(|word| is_off(word.as_ref())));
         assert!(!["1", "true", "yes", "on", "offline"].into_iter().any(|word| is_off(word.as_ref())));
     }

@@ -83,7 +83,12 @@ impl Node {
             self.machine.reload(time(), table, skips).map_err(|why| Refusal::Other(why.to_owned()))?;
 
         self.processes.renumber(&moves);
-        self.state.pending_searches.retain_mut(|(unit, ..)| moves.of(*unit).inspect(|now| *unit = *now).is_some());
+        self.state.pending_searches.retain_mut(|(unit, ..)| {
+            let Some(new_id) = moves.of(*unit) else { return false };
+            *unit = new_id;
+            true
+        });
+
         let table = self.machine.table();
         fd_limit::raise(table.units.len(), self.platform);
         let notify = self.runtime.notify();

@@ -75,7 +75,10 @@ pub fn texts(chosen: Option<&Path>) -> Result<FileTexts, String> {
             // A dangling link is an error. It does not mean that there is no table.
             let is_missing =
                 fs::symlink_metadata(TABLE_FILE).is_err_and(|error| error.kind() == io::ErrorKind::NotFound);
-            paths.extend((!is_missing).then(|| PathBuf::from(TABLE_FILE)));
+            if !is_missing {
+                paths.push(PathBuf::from(TABLE_FILE));
+            }
+
             let mut drop_ins = entries(Path::new(DROP_IN_DIRECTORY))
                 .map_err(|error| format!("unable to read {DROP_IN_DIRECTORY}: {}", logger::cause(&error)))?;
             drop_ins.retain(|path| is_drop_in(path));
@@ -87,8 +90,11 @@ pub fn texts(chosen: Option<&Path>) -> Result<FileTexts, String> {
     let mut bytes_left = MAX_TABLE_BYTES;
     let read = |path: PathBuf| match retry_once(|| read_at_most(&path, bytes_left)) {
         Ok(bytes) if bytes.len() > bytes_left => Err(format!("unable to read {}: {TOO_LARGE_MESSAGE}", path.display())),
-        Ok(bytes) => match text::decode(&bytes).inspect(|_| bytes_left -= bytes.len()) {
-            Ok(text) => Ok((path.display().to_string(), text.into_owned())),
+        Ok(bytes) => match text::decode(&bytes) {
+            Ok(text) => {
+                bytes_left -= bytes.len();
+                Ok((path.display().to_string(), text.into_owned()))
+            }
             Err(invalid_byte) => Err(format!("unable to read {}: {invalid_byte}", path.display())),
         },
         Err(error) => {
@@ -143,8 +149,8 @@ fn is_drop_in(path: &Path) -> bool {
 
 /// All entries of `directory`; empty if it does not exist.
 fn entries(directory: &Path) -> io::Result<Vec<PathBuf>> {
-    let entries = || fs::read_dir(directory)?.map(|entry| Ok(entry?.path())).collect::<io::Result<_>>();
-    match retry_once(entries) {
+    let list = || fs::read_dir(directory)?.map(|entry| Ok(entry?.path())).collect::<io::Result<_>>();
+    match retry_once(list) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
         read => read,
     }

@@ -84,8 +84,8 @@ impl Host {
                 table_files::texts(chosen.as_deref()).map_err(|text| vec![format!("{text}; nothing was started")])?;
             if texts.is_empty() { Ok(None) } else { table_files::table(&texts).map(|table| Some((table, texts))) }
         };
-        let read = if is_nonblocking { Ok(read()) } else { self.in_worker(read) };
-        let Some((table, texts)) = read.map_err(Failure::from)?.map_err(Failure::Mistakes)? else { return Ok(None) };
+        let parsed = if is_nonblocking { read() } else { self.in_worker(read)? };
+        let Some((table, texts)) = parsed.map_err(Failure::Mistakes)? else { return Ok(None) };
         warn_if_empty(&table, &texts);
 
         let needs_disk = table.units.iter().any(|unit| unit.when.program.is_some() || unit.when.path.is_some());
@@ -184,6 +184,7 @@ pub fn warn_if_empty(table: &Table, texts: &FileTexts) {
 /// Whether all files of the table are regular files in memory, or on the root mount. Reading such a file cannot block
 /// on a server or a pipe, so it needs no worker process, which would take a tenth of the startup time.
 fn are_nonblocking(chosen: Option<&Path>) -> bool {
+    // The empty type is that of a file that does not exist.
     let accepted = [SFlag::S_IFREG, SFlag::S_IFDIR, SFlag::empty()];
     let is_nonblocking = |path: &Path| nonblocking_file_type(path).is_some_and(|found| accepted.contains(&found));
     if let Some(path) = chosen {

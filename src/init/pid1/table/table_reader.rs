@@ -164,7 +164,7 @@ mod tests {
     use units::unit::snapshot::codec::{self, Codec};
 
     #[test]
-    fn what_was_found_comes_back_whole_or_not_at_all() {
+    fn a_result_survives_a_round_trip_and_a_truncated_one_is_refused() {
         let mut found = ReadResult {
             texts: vec![("a b\n".to_owned(), "[unit.a]\n".to_owned()), ("c".to_owned(), String::new())],
             skips: [("a".to_owned(), "there is no\n/x".to_owned())].into(),

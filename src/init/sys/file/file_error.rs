@@ -7,7 +7,10 @@ use base::logging::reason;
 
 /// Why the file at `path` was not found, if it is a dangling link.
 pub fn dangling(path: &Path, error: &io::Error) -> Option<String> {
-    let target = std::fs::read_link(path).ok().filter(|_| error.kind() == io::ErrorKind::NotFound)?;
+    let target = std::fs::read_link(path).ok()?;
+    if error.kind() != io::ErrorKind::NotFound {
+        return None;
+    }
     Some(format!("it is a link to {}, and nothing is there", target.display()))
 }
 

@@ -14,7 +14,8 @@ const MAX_LOOKUPS: u32 = 64;
 /// other file system is accessed. This works on every kernel, but has to read the list of all mounts.
 pub fn is_local_file(path: &Path) -> bool {
     let Some((_, mountinfo)) = kernel_files::open_and_read("/proc/self/mountinfo") else { return false };
-    let resolved = resolve(path, &String::from_utf8_lossy(&mountinfo), &mut { MAX_LOOKUPS });
+    let mut lookups_left = MAX_LOOKUPS;
+    let resolved = resolve(path, &String::from_utf8_lossy(&mountinfo), &mut lookups_left);
     resolved.is_some_and(|path| path.is_file())
 }
 
@@ -112,6 +113,7 @@ mod tests {
         assert!(!is_local_file(Path::new("/dev/null")));
     }
 
+    /// `/proc` and `/sys` do not count as in memory. A tmpfs does, if the kernel can tell.
     #[test]
     fn memory_and_no_memory() {
         let open = |path| std::fs::File::open(path).expect("there");
@@ -119,14 +121,14 @@ mod tests {
         assert!(!is_in_memory(&open("/sys")));
 
         let shm = nix::sys::statfs::statfs("/dev/shm").expect("known").filesystem_type();
-        let is_new = nix::sys::utsname::uname().expect("known").release().to_string_lossy().into_owned();
-        let mut numbers = is_new.split('.').map(|number| number.parse::<u32>().unwrap_or(0));
-        let is_new = (numbers.next(), numbers.next()) >= (Some(6), Some(8));
+        let release = nix::sys::utsname::uname().expect("known").release().to_string_lossy().into_owned();
+        let mut numbers = release.split('.').map(|number| number.parse::<u32>().unwrap_or(0));
+        let has_statmount = (numbers.next(), numbers.next()) >= (Some(6), Some(8));
         let is_filtered = !std::fs::read_to_string("/proc/self/status").expect("there").contains("Seccomp:\t0");
         if is_filtered {
             return crate::skip::skip("memory_and_no_memory", "seccomp may refuse statmount");
         }
 
-        assert_eq!(is_in_memory(&open("/dev/shm")), is_new && shm == nix::sys::statfs::TMPFS_MAGIC);
+        assert_eq!(is_in_memory(&open("/dev/shm")), has_statmount && shm == nix::sys::statfs::TMPFS_MAGIC);
     }
 }

@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn its_path_leads_to_it_after_a_link_has_taken_its_name() {
+    fn a_directory_stays_reachable_after_it_is_renamed_and_replaced_by_a_link() {
         let scratch = tempfile::tempdir().unwrap();
         let [name, moved] = ["ours", "moved"].map(|name| scratch.path().join(name));
         fs::create_dir(&name).unwrap();

@@ -52,12 +52,14 @@ fn unwritten_kib() -> u64 {
 
 /// Adds up the data that is still to be written, in KiB, from the text of `/proc/meminfo`.
 fn parse_unwritten_kib(text: &[u8]) -> u64 {
-    let value = |line: &[u8]| {
+    let unwritten_in = |line: &[u8]| {
         let (name, value) = std::str::from_utf8(line).ok()?.split_once(':')?;
-        let is_unwritten = matches!(name, "Dirty" | "Writeback" | "NFS_Unstable");
-        value.trim().strip_suffix(" kB")?.parse::<u64>().ok().filter(|_| is_unwritten)
+        if !matches!(name, "Dirty" | "Writeback" | "NFS_Unstable") {
+            return None;
+        }
+        value.trim().strip_suffix(" kB")?.parse::<u64>().ok()
     };
-    text.split(|byte| *byte == b'\n').filter_map(value).fold(0, u64::saturating_add)
+    text.split(|byte| *byte == b'\n').filter_map(unwritten_in).fold(0, u64::saturating_add)
 }
 
 /// Does `work` in a child, and waits for it for at most `timeout`: a stuck disk must not keep a machine running.
@@ -117,14 +119,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_to_be_written_is_counted() {
+    fn dirty_and_writeback_pages_are_added_up() {
         let text = b"MemTotal:       24667012 kB\nDirty:              2048 kB\nWriteback:            12 kB\nWritebackTmp:          5 kB\nNFS_Unstable:          3 kB\n";
         assert_eq!(parse_unwritten_kib(text), 2063);
         assert_eq!(parse_unwritten_kib(b"Dirty"), 0);
     }
 
     #[test]
-    fn the_kernel_says_it_within_what_is_read() {
+    fn the_needed_fields_of_meminfo_fit_into_the_buffer() {
         let text = std::fs::read("/proc/meminfo").unwrap();
         let read = text.get(..MEMINFO_BYTES).unwrap_or(&text);
         let has_field = |name: &str| {
@@ -135,12 +137,12 @@ mod tests {
         assert!(has_field("Writeback:"));
     }
 
-    /// Whether work of 300 ms completes with a timeout of 100 ms, which is extended at most `makes_progress` - 1 times.
-    fn is_done(makes_progress: u32) -> bool {
+    /// Whether work of 300 ms completes with a timeout of 100 ms, which is extended at most `max_periods` - 1 times.
+    fn is_done(max_periods: u32) -> bool {
         // SAFETY: the child has one thread, as `run_with_timeout` wants it, and exits without running anything of ours.
         let child = unsafe { libc::fork() };
         if child == 0 {
-            let mut left = makes_progress;
+            let mut left = max_periods;
             let mut makes_progress = || {
                 left = left.saturating_sub(1);
                 left > 0

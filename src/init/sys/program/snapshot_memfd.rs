@@ -133,12 +133,15 @@ impl SnapshotFile {
         }
 
         let newest = store.header().records.iter().max_by_key(|record| record.number.load(Ordering::Acquire));
-        let state = newest.map(|newest| {
-            let load = |number: &AtomicU64| number.load(Ordering::Relaxed);
+        let load = |number: &AtomicU64| number.load(Ordering::Relaxed);
+        if let Some(newest) = newest {
             let stable = [&newest.stable_half, &newest.stable_length, &newest.stable_sum].map(load);
-            (load(&newest.number), load(&newest.volatile_half), stable)
-        });
-        (store.number, store.volatile_half, store.stable) = state.unwrap_or_default();
+            let number = load(&newest.number);
+            let volatile_half = load(&newest.volatile_half);
+            store.number = number;
+            store.volatile_half = volatile_half;
+            store.stable = stable;
+        }
         Ok(store)
     }
 
@@ -175,13 +178,13 @@ impl SnapshotFile {
             Some(stable) if stable.len() > MAX_PART_BYTES => return Err(Errno::EFBIG),
             Some(stable) => {
                 let [last_half, ..] = self.stable;
-                let half = 1 - last_half.min(1);
+                let half = other_half(last_half);
                 self.write(stable, *STABLE_OFFSETS.get(half as usize).ok_or(Errno::EINVAL)?)?;
                 [half, stable.len() as u64, Checksum::of(stable)]
             }
             None => self.stable,
         };
-        self.commit(1 - self.volatile_half.min(1), Checksum::default(), volatile, stable)
+        self.commit(other_half(self.volatile_half), Checksum::default(), volatile, stable)
     }
 
     /// Appends `more` to the volatile part of the last snapshot. Returns the new sequence number.
@@ -339,6 +342,11 @@ impl AsRawFd for SnapshotFile {
     }
 }
 
+/// 1 for the half 0, and 0 for the half 1.
+fn other_half(half: u64) -> u64 {
+    1 - half.min(1)
+}
+
 /// Records the cause and the time of a fault for the next program. Async-signal-safe. Does nothing if no store
 /// is armed.
 pub(crate) fn record_fault(cause: u64) {
@@ -450,7 +458,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_added_counts_when_it_is_whole() {
+    fn an_appended_change_is_read_only_if_it_is_complete() {
         let mut store = SnapshotFile::new().unwrap();
         assert_eq!(store.append(b"x"), Err(Errno::ENODATA));
         store.save(b"first ", Some(b"table")).unwrap();
@@ -506,7 +514,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_dropped_is_mapped_no_more() {
+    fn a_dropped_store_is_unmapped() {
         let mapped = || std::fs::read_to_string("/proc/self/maps").unwrap().matches("memfd:clusteros-init").count();
         let before = mapped();
         let stores: Vec<SnapshotFile> = (0..50).map(|_| SnapshotFile::new().unwrap()).collect();
@@ -517,7 +525,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_store_is_refused() {
+    fn a_descriptor_of_another_file_is_not_adopted() {
         assert_eq!(SnapshotFile::adopt(12_345).err(), Some(Errno::EBADF));
         let file = memory::file(c"x").unwrap();
         assert_eq!(SnapshotFile::adopt(nix::unistd::dup(&file).unwrap().into_raw_fd()).err(), Some(Errno::EINVAL));
