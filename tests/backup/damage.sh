@@ -197,6 +197,7 @@ broken_connections() {
     replace_node || return
     agent restore n1 || return
 
+    # Each line of `breaks` has the command of restic, the number of connections, their bytes, and the exit status.
     : >starts && printf 'restore %s\n' '1 24000000 0' '99 24000000' >breaks
     starts || return
     diff -r "$photos" "computers/first${photos#"$root"}" || return

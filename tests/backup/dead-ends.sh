@@ -8,8 +8,10 @@ set -uo pipefail
 watch_restic
 
 cache=$storage/pvc-0_default_cache media=$root/mnt/media
+# `large DIRECTORY SIZE` writes SIZE random bytes to the file `large` in DIRECTORY.
 large() { mkdir -p "$1" && head -c "$2" /dev/urandom >"$1/large"; }
 leaves_nothing() { ! find "$root" -name .restoring | grep .; }
+# Succeeds while the restore is in the stage `files` or `cluster`.
 is_k3s_held() { [[ $(agent backup status --json | jq -r .restore.stage) == @(files|cluster) ]]; }
 
 damaged_volume() {

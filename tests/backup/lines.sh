@@ -176,6 +176,7 @@ killed_run() {
     clock yesterday || return
     night one || return
     rm starts clock || return
+    # The wrapper of restic kills node-agent at the third `restic backup`.
     echo 3 >fatal-start || return
     put "$storage/pvc-2_default_db" two || return
     ! night two || return
@@ -201,6 +202,7 @@ lost_during_the_first_upload() {
     has_contents "$photos" photo
 }
 
+# Another restic holds a lock. The backup succeeds all the same, and the old one stays.
 reader() {
     configure || return
     clock '400 days ago' || return
@@ -235,6 +237,7 @@ forget_of_the_manual() {
     forget=$(manual_forget) || return
 
     RESTIC_PASSWORD=$password RESTIC_REPOSITORY=server/n1 RESTIC_CACHE_DIR=cache bash -ec "$forget" || return
+    # Some of the eleven backups are gone, the only complete one of the database has stayed, and none is partial.
     [[ $(kinds _photos | wc -w) -lt 11 && $(kinds _db) == 'complete live'* && "$(kinds _photos) $(kinds _db)" != *partial* ]] ||
         because "the backups are: $(agent backup list)" || return
     agent restore --volume default/db --at "$(date -u -d '100 days ago' +%F)" || return

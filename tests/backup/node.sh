@@ -79,7 +79,10 @@ node_id() { agent info | awk '$1 $2 == "nodeid" { print $3 }'; }
 computer() {
     mkdir -p "$root" || return
     ! mountpoint -q "$root" || umount --lazy "$root" || return
-    [ -d "computers/$1" ] || { mkdir -p "computers/$1" && mount -t tmpfs -o "size=${2:-1g},mode=755" none "computers/$1"; } || return
+    if [ ! -d "computers/$1" ]; then
+        mkdir -p "computers/$1" || return
+        mount -t tmpfs -o "size=${2:-1g},mode=755" none "computers/$1" || return
+    fi
     mount --bind "computers/$1" "$root"
 }
 
@@ -101,10 +104,16 @@ new_disk() { mkdir -p "$1" && mount -t tmpfs -o "size=${2:-1g}" none "$1"; }
 watch_restic() {
     mkdir watched && cat >watched/restic <<END && chmod +x watched/restic && PATH=$work/watched:$PATH
 #!/bin/sh
+# Moves an --option behind the command, so that the command is always the third argument.
 case \$3 in --option=*) option=\$3 command=\$4 && shift 4 && set -- --json --cleanup-cache "\$command" "\$option" "\$@" ;; esac
 echo "\$3" >>$work/starts
-[ "\$3" != backup ] || [ ! -e $work/fatal-start ] || [ "\$(grep -cx backup $work/starts)" != "\$(cat $work/fatal-start)" ] || exec kill -KILL \$PPID
-[ "\$3" != backup ] || [ ! -e $work/clock ] || { shift 3 && set -- --json backup --time "\$(cat $work/clock)" "\$@"; }
+if [ "\$3" = backup ] && [ -e $work/fatal-start ] && [ "\$(grep -cx backup $work/starts)" = "\$(cat $work/fatal-start)" ]; then
+    exec kill -KILL \$PPID
+fi
+if [ "\$3" = backup ] && [ -e $work/clock ]; then
+    shift 3
+    set -- --json backup --time "\$(cat $work/clock)" "\$@"
+fi
 exec $(command -v restic) "\$@"
 END
 }
@@ -139,7 +148,10 @@ scene() (
     local disk
     ! mountpoint -q "$root" || umount --lazy "$root" || exit
     for disk in computers/*; do [ ! -d "$disk" ] || umount --lazy "$disk" || exit; done
-    rm -rf computers server breaks clock fatal-start starts && mkdir server && cp -r "$here/empty" server/n1 && cp -r "$here/empty" server/n2 || exit
+    rm -rf computers server breaks clock fatal-start starts || exit
+    mkdir server || exit
+    cp -r "$here/empty" server/n1 || exit
+    cp -r "$here/empty" server/n2 || exit
     mkdir server/n{1,2}/{data,index,locks,snapshots} || exit
 
     trap 'pkill -x restic; jobs -p | xargs -r kill; wait' EXIT

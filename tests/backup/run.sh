@@ -31,7 +31,8 @@ restores_a_deletion() {
     grep -x new "$storage"/.set-aside/*/new
 }
 
-# The names for the files that are set aside are all taken, as by earlier restores in the same second.
+# A restore sets the old files aside under a name with the current time. Here every such name of the next two minutes is
+# taken, as if by an earlier restore in the same second.
 restores_twice() {
     local ahead
     for ahead in {0..120}; do mkdir -p "$storage/.set-aside/${photos##*/}.$(date -u -d "$ahead seconds" +%FT%T)" || return; done

@@ -32,7 +32,8 @@ impl Noise {
     pub fn during<T>(&mut self, task: impl FnOnce() -> T) -> T {
         let before = cpu_ticks();
         let result = task();
-        self.stolen.push(fractions_since(before)[2]);
+        let [_, _, stolen] = fractions_since(before);
+        self.stolen.push(stolen);
         result
     }
 

@@ -40,6 +40,7 @@ boot() {
     # clock. The last awk turns the uptimes into seconds since the power-on.
     for ((k = 1; k <= machines; k++)); do
         read -r pid _ <"$APPLIANCE_RUN/node$k/pid"
+        # Fields 14 and 15 are the user and system time, in ticks of 10 ms.
         awk '{ printf "%s ", ($14 + $15) / 100 }' "/proc/$pid/stat"
         within "$generous" appliance exec "$k" grep -s . /run/stopwatch || exit
     done | awk -v "power_on=$(date -ud "$power_on" +%s)" '{ kernel = $6 - power_on - $5

@@ -46,13 +46,13 @@ impl Spread {
 /// Compares `ours` with `theirs`; lower is better. `counted` is true for counts and sizes, which are compared by their
 /// medians regardless of noise.
 pub fn compare(ours: &Spread, theirs: &Spread, noisy: bool, counted: bool) -> Verdict {
-    let low = ours.median.min(theirs.median);
-    let high = ours.median.max(theirs.median);
+    let lower_median = ours.median.min(theirs.median);
+    let higher_median = ours.median.max(theirs.median);
     let runs = ours.runs.min(theirs.runs);
-    let is_near = high <= low * MAX_LEVEL_RATIO;
+    let is_near = higher_median <= lower_median * MAX_LEVEL_RATIO;
     let are_spreads_apart = theirs.high < ours.low || ours.high < theirs.low;
     let is_reliable = runs >= RELIABLE_RUNS && !noisy;
-    let exceeds_noise = is_reliable || high >= low * MIN_NOISY_RATIO;
+    let exceeds_noise = is_reliable || higher_median >= lower_median * MIN_NOISY_RATIO;
     let differs_clearly = !is_near && are_spreads_apart && runs >= MIN_RUNS && exceeds_noise;
 
     if is_near && (counted || is_reliable) {

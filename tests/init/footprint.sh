@@ -31,7 +31,7 @@ memory() {
     sed -n 's/^VmRSS:[^0-9]*\([0-9]*\) kB/\1/p' "/proc/${pid%% *}/status"
 }
 all_up() { [ "$(grep -c ' is up ' "$scratch/out")" -ge 10 ]; }
-rests() { [ "$(memory)" -le 1400 ]; }
+has_freed_memory() { [ "$(memory)" -le 1400 ]; }
 small_at_rest() {
     # shellcheck disable=SC2016
     unshare --mount --pid --fork --kill-child --mount-proc sh -c '
@@ -42,7 +42,7 @@ small_at_rest() {
     disown "$outer"
     # These waits are shorter than PID 1's timers of 30 s, which would hide a missed event.
     within 20 all_up || because "not all units came up: $(tail -n 3 "$scratch/out")" || return
-    within 5 rests
+    within 5 has_freed_memory
     at_most "$(memory)" 1400 "kB with ten units"
 }
 

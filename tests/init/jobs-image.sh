@@ -142,6 +142,7 @@ check image builds
 check start starts
 if [ "$failed" = 0 ]; then
     # The first restart comes 10 s into a run of backup, and the second 0.3 s before one. At neither time is report due.
+    # The schedules repeat every 360 s. The restarts come after about one third and two thirds of the test.
     cycles=$((minutes / 18))
     during=$((first + cycles * 360 + 130)) before=$((first + cycles * 720 + 239))
     check restart-during-a-run restarts "$during"

@@ -75,6 +75,7 @@ fn outlast_units(mut device: File) -> io::Result<()> {
     let mut sent = Instant::now();
 
     while status.is_some_and(|status| status.goal.is_some() && status.units.iter().any(is_stopping)) {
+        // Each answered ping feeds the watchdog only once.
         if ping.take_if(|ping| ping.is_answered()).is_some() {
             device.write_all(b".")?;
         }

@@ -127,9 +127,10 @@ impl<'a> Traced<'a> {
         eprintln!("gate: {}, {} units: {what}: {}", self.reaper, self.units, names.collect::<Vec<_>>().join(", "));
 
         let is_for_heap = |call: i64| call == libc::SYS_mmap || call == libc::SYS_munmap;
-        let sum = |heap| calls.iter().filter(|(call, _)| is_for_heap(*call) == heap).map(|(_, count)| count).sum();
-        self.heap_calls.set(self.heap_calls.get() + per_event(sum(true)));
-        (what, per_event(sum(false)))
+        let total: u64 = calls.iter().map(|(_, count)| count).sum();
+        let for_heap: u64 = calls.iter().filter(|(call, _)| is_for_heap(*call)).map(|(_, count)| count).sum();
+        self.heap_calls.set(self.heap_calls.get() + per_event(for_heap));
+        (what, per_event(total - for_heap))
     }
 
     /// The average number of calls for `act`, over several repetitions one after the other.

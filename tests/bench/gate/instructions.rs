@@ -8,22 +8,22 @@ use crate::Figures;
 
 /// Why instructions cannot be counted here; `None` if they can.
 pub fn skip_reason() -> Option<&'static str> {
-    let version = Command::new("valgrind").arg("--version").output();
-    match version {
-        _ if cfg!(not(target_arch = "x86_64")) => Some("the limits are of x86-64"),
-        Ok(output) if output.status.success() => None,
-        _ => Some("no valgrind(1)"),
+    let has_valgrind = Command::new("valgrind").arg("--version").output().is_ok_and(|output| output.status.success());
+    if cfg!(not(target_arch = "x86_64")) {
+        Some("the limits are of x86-64")
+    } else if has_valgrind {
+        None
+    } else {
+        Some("no valgrind(1)")
     }
 }
 
 /// Counts every scenario of the program `modules`, two at a time. Each runs twice, with different repetition
 /// counts, so that the difference excludes the start of the program.
 pub fn count(modules: &Path) -> Result<Figures, String> {
-    let list = run(Command::new(modules))?.0;
     // Without arguments, the program prints the name and the repetition count of each scenario.
-    let scenario =
-        |line: &str| Some((line.split_once(' ')?.0.to_owned(), line.split_once(' ')?.1.parse::<u32>().ok()?));
-    let scenarios = Mutex::new(list.lines().rev().filter_map(scenario).collect::<Vec<_>>());
+    let (list, _) = run(Command::new(modules))?;
+    let scenarios = Mutex::new(list.lines().rev().filter_map(parse_scenario).collect::<Vec<_>>());
     let next = || scenarios.lock().map_or(None, |mut left| left.pop());
 
     let count_remaining = || -> Result<Figures, String> {
@@ -48,6 +48,12 @@ pub fn count(modules: &Path) -> Result<Figures, String> {
         }
         Ok(figures)
     })
+}
+
+/// Parses a line with the name of a scenario and its repetition count.
+fn parse_scenario(line: &str) -> Option<(String, u32)> {
+    let (name, times) = line.split_once(' ')?;
+    Some((name.to_owned(), times.parse().ok()?))
 }
 
 /// The instructions and allocations of one run.

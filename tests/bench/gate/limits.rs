@@ -167,9 +167,10 @@ pub fn self_test(text: &str) -> Result<(), String> {
     let mut lowered = limits.clone();
     let measured = [("size/a", 90.0), ("calls/b", 3.0)].map(|(name, value)| (name.to_owned(), value));
     lowered.lower(&BTreeMap::from(measured), "1");
-    let lowered =
+    let only_lowers =
         lowered.baseline("size/a") == Some((90.0, "a source")) && lowered.baseline("calls/b") == Some((0.0, "none"));
 
-    let same = Limits::parse(text).and_then(|limits| Limits::parse(&limits.text()).map(|again| again == limits))?;
-    if correct && lowered && same { Ok(()) } else { Err("the gate's self-test failed".to_owned()) }
+    let parsed = Limits::parse(text)?;
+    let round_trips = Limits::parse(&parsed.text())? == parsed;
+    if correct && only_lowers && round_trips { Ok(()) } else { Err("the gate's self-test failed".to_owned()) }
 }

@@ -102,10 +102,17 @@ fn gate(paths: &Paths) -> Result<Tally, String> {
 
     // All groups are measured at the same time. A skipped group gets no thread, and so has no result.
     let results = std::thread::scope(|scope| {
-        let started = Vec::from_iter(groups().into_iter().map(|(group, skip_reason, measure)| {
-            (group, skip_reason, skip_reason.is_none().then(|| scope.spawn(move || measure(paths))))
-        }));
-        Vec::from_iter(started.into_iter().map(|(group, reason, thread)| (group, reason, thread.map(|it| it.join()))))
+        let mut started = Vec::new();
+        for (group, skip_reason, measure) in groups() {
+            let thread = if skip_reason.is_none() { Some(scope.spawn(move || measure(paths))) } else { None };
+            started.push((group, skip_reason, thread));
+        }
+
+        let mut results = Vec::new();
+        for (group, skip_reason, thread) in started {
+            results.push((group, skip_reason, thread.map(std::thread::ScopedJoinHandle::join)));
+        }
+        results
     });
 
     for (group, skip_reason, result) in results {
@@ -144,8 +151,8 @@ fn gate(paths: &Paths) -> Result<Tally, String> {
 /// Prints the result for a figure, and returns whether it passes.
 fn report(limits: &Limits, name: &str, value: f64, compiler: &str) -> bool {
     let max = limits.max(name, compiler).unwrap_or_default();
-    let was = limits.baseline(name);
-    match (limits.check(name, value, compiler), was) {
+    let baseline = limits.baseline(name);
+    match (limits.check(name, value, compiler), baseline) {
         (Verdict::Within, Some((was, _))) => line(&format!("ok {name}: {value}, was {was}")),
         (Verdict::Improved, Some((was, _))) => line(&format!(
             "ok {name}: {value}, was {was}: it got better; keep that: BLESS=1 tests/bench/gate/run lowers the limit"

@@ -84,8 +84,8 @@ fn follow(
     stop_notices: &mpsc::Sender<()>,
     released: &mpsc::Receiver<bool>,
 ) -> Result<(), Errno> {
-    // The current system call. If there is one, the next syscall stop is its exit.
-    let mut inside = None::<i64>;
+    // Whether the next syscall stop is the exit of a call.
+    let mut inside = false;
     // Whether the next entry only repeats an interrupted call.
     let mut restarted = false;
     loop {
@@ -93,17 +93,17 @@ fn follow(
         match waitpid(pid, Some(WaitPidFlag::__WALL)) {
             Ok(WaitStatus::PtraceSyscall(_)) => {
                 let registers = ptrace::getregs(pid)?;
-                if inside.take().is_some() {
+                if inside {
+                    inside = false;
                     restarted = RESTART_ERRNOS.contains(&registers.rax.cast_signed());
                 } else if registers.rax.cast_signed() == -i64::from(libc::ENOSYS) {
                     // On entry to a system call, `rax` holds `-ENOSYS`.
                     let call = registers.orig_rax.cast_signed();
-                    inside = Some(call);
-                    if !std::mem::take(&mut restarted)
-                        && let Ok(mut calls) = calls.lock()
-                    {
+                    inside = true;
+                    if !restarted && let Ok(mut calls) = calls.lock() {
                         *calls.entry(call).or_default() += 1;
                     }
+                    restarted = false;
                 } else {
                     // This is the exit of a call that began before the tracer was attached.
                     restarted = RESTART_ERRNOS.contains(&registers.rax.cast_signed());

@@ -81,16 +81,17 @@ fn run_in_namespace(program: &Program, nodes: usize, idle_time: Duration, direct
     let pids: Vec<_> = agents.iter().map(|agent| agent.child.id()).collect();
     let total_cpu_time = || pids.iter().map(|pid| cpu_time(*pid)).sum::<Duration>();
     let began = Instant::now();
-    let before = sent_bytes();
-    let cpu_used = total_cpu_time();
+    let bytes_before = sent_bytes();
+    let cpu_before = total_cpu_time();
     std::thread::sleep(idle_time);
-    let cpu_used = total_cpu_time() - cpu_used;
-    let bytes = sent_bytes() - before;
+    let cpu_used = total_cpu_time() - cpu_before;
+    let bytes = sent_bytes() - bytes_before;
     let span = began.elapsed();
     let memory = pids.iter().map(|pid| memory(*pid)).max_by_key(|memory| memory.resident).expect("some");
     let node_seconds = nodes as f64 * span.as_secs_f64();
 
-    let (mut victim, _) = (agents.pop().expect("some"), clients.pop());
+    let mut victim = agents.pop().expect("some");
+    clients.pop();
     let began = Instant::now();
     victim.child.kill().expect("a process of our own");
     let name = format!("n{}", nodes - 1);

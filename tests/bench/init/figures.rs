@@ -109,10 +109,10 @@ fn start(paths: &Paths, peer: Peer) -> Vec<Sample> {
             paths.add_config_without_table();
         }
         let Some(run) = start_command(paths, peer, "once") else { return Vec::new() };
-        let started = time_to_start(&run, 1);
+        let start_time = time_to_start(&run, 1);
         let ended = run.ended();
-        // An init that does not exit after its command has failed.
-        let started = ended.and(started);
+        // An init that does not exit after its command counts as failed.
+        let started = if ended.is_some() { start_time } else { None };
         if has_config {
             samples.push(Sample::new(COMMAND, "start, with `/etc/cluster-os` but no units, ms", started));
         } else {
@@ -179,8 +179,12 @@ fn idle_memory(paths: &Paths, peer: Peer) -> Vec<Sample> {
     let mut samples = Vec::new();
     for count in [0, 10, 100] {
         paths.clear();
-        let args = || if count == 0 { peer.command_args(paths, "") } else { peer.supervisor_args(paths, count, "") };
-        let Some(args) = peer.waiting_args(paths, count).or_else(args) else { continue };
+        let args = match peer.waiting_args(paths, count) {
+            Some(args) => Some(args),
+            None if count == 0 => peer.command_args(paths, ""),
+            None => peer.supervisor_args(paths, count, ""),
+        };
+        let Some(args) = args else { continue };
         let run = Run::start(&paths.bin, &paths.file(), &args);
         let started = run.wait(Event::Started, count.max(1)).is_some();
 

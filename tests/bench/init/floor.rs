@@ -6,9 +6,9 @@ use std::process::{Child, Command, exit};
 fn main() {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     // The arguments are the number of processes to start, and then their command.
-    let (Some((count, arguments)), true) = (arguments.split_first(), arguments.len() > 1) else { exit(64) };
+    let [count, program, options @ ..] = arguments.as_slice() else { exit(64) };
     let count: usize = count.parse().unwrap_or(0);
-    let start = || Command::new(&arguments[0]).args(&arguments[1..]).spawn().expect("a process");
+    let start = || Command::new(program).args(options).spawn().expect("a process");
     let children: Vec<Child> = (0..count.max(1)).map(|_| start()).collect();
     let mut status = 0;
     for mut child in children {

@@ -103,7 +103,9 @@ fn measure(bin: PathBuf) -> Result<Report, String> {
     let mut report = Report::default();
     for figure in figures {
         // `BENCH_ROUNDS` scales the number of rounds, but does not reduce it below `MIN_ROUNDS`.
-        let rounds = ((figure.rounds as f64 * scale).round() as usize).max(figure.rounds.min(MIN_ROUNDS));
+        let scaled_rounds = (figure.rounds as f64 * scale).round() as usize;
+        let fewest_rounds = figure.rounds.min(MIN_ROUNDS);
+        let rounds = scaled_rounds.max(fewest_rounds);
         let began = Instant::now();
         let (samples, noise) = run_rounds(figure, rounds, &paths, &inits);
         let [others, stolen] = noise.map(|fraction| fraction * 100.0);

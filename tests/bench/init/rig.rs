@@ -78,7 +78,8 @@ impl Run {
         let file = fs::File::open(&self.file).expect("the stamps");
         let mut count = [0; 8];
         file.read_exact_at(&mut count, 0).expect("how many there are");
-        let mut bytes = vec![0; (u64::from_ne_bytes(count) as usize * STAMP_BYTES).min(FILE_BYTES - STAMP_BYTES)];
+        let length = u64::from_ne_bytes(count) as usize * STAMP_BYTES;
+        let mut bytes = vec![0; length.min(FILE_BYTES - STAMP_BYTES)];
         file.read_exact_at(&mut bytes, STAMP_BYTES as u64).expect("all of them");
 
         // A stamp has its kind in the first byte, and its time in the last eight bytes.
@@ -98,8 +99,8 @@ impl Run {
         file.read_exact_at(&mut count, 0).expect("how many there are");
         let count = u64::from_ne_bytes(count) as usize;
         // The header has the size of one stamp, so the last stamp begins at `count * STAMP_BYTES`.
-        file.read_exact_at(&mut kind, (count.min(FILE_BYTES / STAMP_BYTES - 1) * STAMP_BYTES) as u64)
-            .expect("the last one");
+        let offset = (count * STAMP_BYTES).min(FILE_BYTES - STAMP_BYTES);
+        file.read_exact_at(&mut kind, offset as u64).expect("the last one");
         (count, count > 0 && kind[0] == Event::Ended as u8)
     }
 

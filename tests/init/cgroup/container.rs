@@ -18,6 +18,7 @@ const WEB: &str = "[unit.web]\nexec = [\"sleep\", \"1000\"]\n";
 const STRAYS: &str = "[unit.web]\nexec = [\"sh\", \"-c\", \"setsid sh -c 'trap : TERM; while :; do sleep 1000; done' & \
                       setsid sh -c 'setsid sleep 1000 & exec sleep 1000' & exec sleep 1000\"]\n";
 
+/// PID 1 moves all processes out of the root cgroup, and gives each unit its own cgroup.
 #[test]
 fn the_root_is_emptied_and_units_are_inside() {
     need!(no_cgroup2());
@@ -48,6 +49,7 @@ fn the_root_is_emptied_and_units_are_inside() {
     assert!(!node.read("out").contains("cgroup"), "{}", node.read("out"));
 }
 
+/// No process of a unit survives the exit of its main process, or a stop.
 #[test]
 fn nothing_of_a_unit_survives_its_stop_or_its_end() {
     need!(no_cgroup2());
@@ -166,8 +168,7 @@ fn a_unit_starts_in_a_cgroup_that_was_killed() {
     node.wait_state("web", "up");
 
     let main = node.unit_pid("web").expect("its pid");
-    let has_guest = || is_in_unit_cgroup(&tree, guest.id());
-    assert!(has_guest(), "{}", node.read("out"));
+    assert!(is_in_unit_cgroup(&tree, guest.id()), "{}", node.read("out"));
     assert!(tree.procs("web.service").contains(&main), "{}", node.read("out"));
     assert!(lives(main), "{}", node.read("out"));
     assert!(!node.read("out").contains("SIGKILL"), "{}", node.read("out"));
@@ -200,6 +201,8 @@ fn no_strace() -> Option<String> {
     tried.is_err().then(|| "no strace".to_owned())
 }
 
+/// Without clone3(2), a unit still starts in its own cgroup.
+///
 /// Tags: host
 #[test]
 fn a_kernel_that_cannot_make_a_process_inside_is_helped() {

@@ -56,8 +56,9 @@ fn limits_are_set_before_the_program_runs() {
     node.signal(libc::SIGHUP);
     wait_restarted(&node, "web", web);
 
-    let web = tree.path.join("web.service");
-    assert_eq!([read(&web, "memory.max"), read(&web, "pids.max"), read(&web, "cpu.weight")], ["max\n", "max\n", "7\n"]);
+    let cgroup = tree.path.join("web.service");
+    let limits = ["memory.max", "pids.max", "cpu.weight"].map(|file| read(&cgroup, file));
+    assert_eq!(limits, ["max\n", "max\n", "7\n"]);
 }
 
 #[test]

@@ -38,7 +38,7 @@ fn the_root_holds_the_kernels_threads_alone() {
 }
 
 #[test]
-fn units_of_a_machine_have_what_services_have_elsewhere() {
+fn units_of_a_machine_get_the_usual_rlimits_and_path() {
     need!(no_machine());
     let limits = read(Path::new("/proc"), "self/limits");
     let limit_columns =

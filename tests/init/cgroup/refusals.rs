@@ -99,7 +99,7 @@ fn nothing_mounted_and_version_1() {
 }
 
 #[test]
-fn read_only_and_mounted_anew() {
+fn units_get_cgroups_although_the_tree_is_mounted_read_only() {
     need!(no_cgroup2());
     let tree = Tree::new("ro");
     let node = tree.node("ro", PLAIN, "mount -o remount,bind,ro /sys/fs/cgroup || exit 1");

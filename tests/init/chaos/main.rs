@@ -148,7 +148,7 @@ fn descriptors(node: &Node) -> usize {
 }
 
 /// The open files of PID 1, each with its number of descriptors, for the error message.
-fn open(node: &Node) -> String {
+fn open_files(node: &Node) -> String {
     let mut kinds: BTreeMap<String, usize> = BTreeMap::new();
     for entry in fs::read_dir(format!("/proc/{}/fd", node.pid)).into_iter().flatten().flatten() {
         let target = fs::read_link(entry.path()).unwrap_or_default().display().to_string();
@@ -170,14 +170,18 @@ fn min_descriptors(node: &Node) -> usize {
     least
 }
 
+/// Whether the last four reloads have given the same count.
+fn is_stable(counts: &[usize]) -> bool {
+    counts.last_chunk::<4>().is_some_and(|last| last.iter().all(|count| *count == last[0]))
+}
+
 /// The number of descriptors of PID 1 with the initial table. Reloads that table until the number is stable, because
 /// the pipes of removed units are closed only at a later reload.
 #[track_caller]
 fn stable_descriptors(node: &Node) -> usize {
     let mut counts = Vec::new();
-    // The number is stable once four reloads in a row have given the same count.
-    while counts.len() < 4 || counts[counts.len() - 4..].iter().any(|count| *count != counts[counts.len() - 1]) {
-        assert!(counts.len() < 30, "descriptors: {counts:?}: {}", open(node));
+    while !is_stable(&counts) {
+        assert!(counts.len() < 30, "descriptors: {counts:?}: {}", open_files(node));
         let generation = read_status(node).generation;
         reload(node, &table(None));
         wait_until("the table is read again", recovery_timeout(), || read_status(node).generation > generation);
@@ -301,7 +305,7 @@ fn disturb(
 }
 
 /// Counts the numbered lines in the logs, and checks that the numbers of each process begin with 1 and have no gap.
-fn lines(node: &Node) -> usize {
+fn check_numbered_lines(node: &Node) -> usize {
     let mut count = 0;
     for at in 0..20 {
         let mut last: BTreeMap<String, u64> = BTreeMap::new();
@@ -377,7 +381,8 @@ fn nothing_is_lost_in_chaos() {
     // Warms up, so that buffers that grow only once have reached their final size.
     reload(&node, &table(Some(&mut random)));
     within(Duration::from_secs(2), || false);
-    let before = (stable_descriptors(&node), resident(&node));
+    let descriptors_before = stable_descriptors(&node);
+    let resident_before = resident(&node);
 
     let end = Instant::now() + Duration::from_secs(seconds);
     let mut counts = BTreeMap::new();
@@ -415,10 +420,18 @@ fn nothing_is_lost_in_chaos() {
     let has_crashed = call.contains("--rescue") || node.read("log/cluster-os/init.log").contains("unable to go on:");
     assert!(!has_crashed, "PID 1 broke:\n{}", tail(&node));
 
-    let after = (stable_descriptors(&node), resident(&node));
+    let descriptors_after = stable_descriptors(&node);
+    let resident_after = resident(&node);
     eprintln!("chaos: {counts:?}");
-    eprintln!("chaos: descriptors {} before, {} after; RSS {} before, {} after", before.0, after.0, before.1, after.1);
-    assert!(after.0 == before.0, "descriptors: {} before, {} after: {}", before.0, after.0, open(&node));
+    eprintln!(
+        "chaos: descriptors {descriptors_before} before, {descriptors_after} after; \
+         RSS {resident_before} before, {resident_after} after"
+    );
+    assert!(
+        descriptors_after == descriptors_before,
+        "descriptors: {descriptors_before} before, {descriptors_after} after: {}",
+        open_files(&node)
+    );
     // New orphans appear all the time, so the test waits for a moment without a zombie.
     wait_until("no zombie is left", recovery_timeout(), || kit::zombies(node.pid) == 0);
 
@@ -429,7 +442,7 @@ fn nothing_is_lost_in_chaos() {
         status.is_some()
     });
     assert_eq!(status, Some(0), "{}", tail(&node));
-    eprintln!("chaos: {} numbered lines, each once", lines(&node));
+    eprintln!("chaos: {} numbered lines, each once", check_numbered_lines(&node));
 }
 
 kit::notify_service_entry!();

@@ -62,9 +62,12 @@ enum Outcome {
 /// Runs `scenario` with `fault`. Returns the trace, and the result or what was wrong.
 fn execute(scenario: &Scenario, fault: Option<Fault>) -> (Trace, Result<Outcome, String>) {
     // The shell that becomes PID 1 blocks on the FIFO `gate`, so that the tracer can attach before the exec.
-    let gate = scenario.entry.replace("{}", "sh -c 'mkfifo @/gate && read go < @/gate && exec \"$@\"' sh {}");
+    let gated_entry = scenario.entry.replace("{}", "sh -c 'mkfifo @/gate && read go < @/gate && exec \"$@\"' sh {}");
     let tree = (scenario.environment == Environment::Cgroup).then(|| Tree::new("faults"));
-    let call = tree.as_ref().map_or(gate.clone(), |tree| tree.entry("--cgroup", kit::cgroup_tree::MOUNTED, &gate));
+    let call = match &tree {
+        Some(tree) => tree.entry("--cgroup", kit::cgroup_tree::MOUNTED, &gated_entry),
+        None => gated_entry,
+    };
     let plan = (scenario.plan)().started_as(&call);
     let program = plan.path().to_owned();
     let node = plan.launch();

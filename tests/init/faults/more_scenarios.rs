@@ -51,7 +51,7 @@ pub const MORE_SCENARIOS: &[Scenario] = &[
             let has_watchdog_fired = |node: &Node| {
                 let out = node.read("out");
                 out.matches("it sent no WATCHDOG=1").count() >= 2
-                    || ["cannot say that it is ready", "no unit can notify"].iter().any(|log| out.contains(log))
+                    || ["cannot say that it is ready", "no unit can notify"].iter().any(|message| out.contains(message))
             };
             run.until("it is ended and starts again, twice", has_watchdog_fired)?;
             run.down(libc::SIGTERM)
@@ -61,9 +61,9 @@ pub const MORE_SCENARIOS: &[Scenario] = &[
     Scenario {
         name: "newline",
         plan: || {
-            let log = "[unit.a]\nexec = [\"sh\", \"-c\", \"echo a >> @/events; echo >&3; exec sleep 1000\"]\nready = \"fd:3\"\n\
+            let unit_a = "[unit.a]\nexec = [\"sh\", \"-c\", \"echo a >> @/events; echo >&3; exec sleep 1000\"]\nready = \"fd:3\"\n\
                         backoff = \"10ms..80ms\"\n";
-            Plan::new("newline").table(&(log.to_owned() + STOP_TIMEOUT + &service("b", "needs = [\"a\"]\n")))
+            Plan::new("newline").table(&(unit_a.to_owned() + STOP_TIMEOUT + &service("b", "needs = [\"a\"]\n")))
         },
         execute: |run| {
             run.events("b", 1)?;
@@ -114,13 +114,11 @@ pub const MORE_SCENARIOS: &[Scenario] = &[
         execute: |run| {
             run.events("deaf", 1)?;
             // The second signal shortens the shutdown, and the third one kills all units.
-            for number in 1..=3 {
-                let log = ["shutting down", "asked again", "killing"];
+            for reaction in ["shutting down", "asked again"] {
                 run.signal(libc::SIGTERM);
-                if number < 3 {
-                    run.until("it is heard", |node| node.read("out").contains(log[number - 1]))?;
-                }
+                run.until("it is heard", |node| node.read("out").contains(reaction))?;
             }
+            run.signal(libc::SIGTERM);
             run.end()
         },
         statuses: &[1],

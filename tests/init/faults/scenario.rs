@@ -174,6 +174,7 @@ impl Run {
 
     /// Waits until the node has exited, and returns its exit status.
     pub fn end(&mut self) -> Result<i32, Deviation> {
+        // The condition never holds, so only the exit of PID 1 or the timeout ends this wait.
         match self.within(SHUTDOWN_TIMEOUT, "the end of the node", |_| false) {
             Err(Deviation::Exited(status)) => Ok(status),
             Err(end) => Err(end),
@@ -328,16 +329,16 @@ pub const SCENARIOS: &[Scenario] = &[
     Scenario {
         name: "notify",
         plan: || {
-            let log = format!(
+            let unit_a = format!(
                 "[unit.a]\nexec = {}\nready = \"notify\"\nenv = {{ SPEAK = \"READY=1\" }}\nbackoff = \"10ms..80ms\"\n{STOP_TIMEOUT}",
                 notify_service::exec()
             );
-            Plan::new("notify").table(&(log + &service("b", "needs = [\"a\"]\n")))
+            Plan::new("notify").table(&(unit_a + &service("b", "needs = [\"a\"]\n")))
         },
         execute: |run| {
             // The injected error may have made notifications impossible. Then `a` never becomes ready.
             let cannot_notify = |node: &Node| {
-                ["cannot say that it is ready", "no unit can notify"].iter().any(|log| node.read("out").contains(log))
+                ["cannot say that it is ready", "no unit can notify"].iter().any(|text| node.read("out").contains(text))
             };
             run.until("b has started", |node| cannot_notify(node) || count(&node.read("events"), "b") == 1)?;
             if !cannot_notify(&run.node) {

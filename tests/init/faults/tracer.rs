@@ -68,7 +68,7 @@ pub fn follow(pid: i32, program: &Path, fault: Option<Fault>, ready: impl FnOnce
                 let call = registers.orig_rax.cast_signed();
                 masks += usize::from(call == libc::SYS_rt_sigprocmask);
                 // The program sets its signal mask twice: at its entry point, and first thing in `main`. Counting
-                // starts there.
+                // starts at the second time.
                 if masks >= 2
                     && !INFALLIBLE_CALLS.contains(&call)
                     && !cannot_fail(pid, call, registers.rdi, registers.rsi)
@@ -121,9 +121,9 @@ pub fn follow(pid: i32, program: &Path, fault: Option<Fault>, ready: impl FnOnce
 /// Whether this call cannot fail. On Linux close(2) never fails for a directory, which has no `flush` operation; the
 /// standard library relies on that. Getting or setting descriptor flags fails only if the descriptor is not open.
 fn cannot_fail(pid: Pid, call: i64, fd: u64, command: u64) -> bool {
-    let directory = || std::fs::metadata(format!("/proc/{pid}/fd/{fd}")).is_ok_and(|open| open.is_dir());
-    let flags = || [libc::F_GETFD, libc::F_SETFD].iter().any(|one| u64::try_from(*one) == Ok(command));
-    (call == libc::SYS_close && directory()) || (call == libc::SYS_fcntl && flags())
+    let is_directory = || std::fs::metadata(format!("/proc/{pid}/fd/{fd}")).is_ok_and(|open| open.is_dir());
+    let is_flags_command = || [libc::F_GETFD, libc::F_SETFD].iter().any(|one| u64::try_from(*one) == Ok(command));
+    (call == libc::SYS_close && is_directory()) || (call == libc::SYS_fcntl && is_flags_command())
 }
 
 /// Continues the process. It stops at system calls only while it runs `program`.

@@ -26,11 +26,12 @@ fn streams(test: &str, output: &str, texts: &[(&str, &str)]) -> [String; 2] {
 }
 
 const INIT: (&str, &str) = ("init", "clusteros-init: info: up\n");
+/// A pipe and its text. The pipe is `NAME:SIZE:KEEP:bare`, where `bare` means that its lines get no prefix.
 const API: (&str, &str) = ("api:4194304:1:bare", "{}\n");
 
 /// "Own lines" are those of PID 1 and logd. They go to stderr if a unit has no prefix, or on request.
 #[test]
-fn own_lines_leave_standard_output() {
+fn own_lines_go_to_stderr_beside_a_bare_unit_or_on_request() {
     let init_line = "init | clusteros-init: info: up\n";
     assert_eq!(streams("beside-bare", "", &[INIT, API]), ["{}\n", init_line]);
     assert_eq!(streams("on-request", "stderr", &[INIT, ("db", "x\n")]), ["db   | x\n", init_line]);
@@ -43,7 +44,7 @@ fn own_lines_leave_standard_output() {
 }
 
 #[test]
-fn with_json_only_units_without_a_prefix_are_unchanged() {
+fn json_output_wraps_all_lines_but_those_of_bare_units() {
     let [stdout, stderr] = streams("json", "json", &[INIT, API, ("db", "a \"b\"\n")]);
     let mut lines: Vec<_> = stdout.lines().map(|line| line.split_once("Z\",").map_or(line, |(_, rest)| rest)).collect();
     lines.sort_unstable();
@@ -54,11 +55,12 @@ fn with_json_only_units_without_a_prefix_are_unchanged() {
 #[test]
 fn a_long_line_without_a_prefix_is_shown_whole() {
     let line = format!("{}\n", "x".repeat(300_000));
-    assert!(streams("long-shown", "", &[(API.0, &line)])[0] == line);
+    let [stdout, _] = streams("long-shown", "", &[(API.0, &line)]);
+    assert!(stdout == line);
 }
 
 #[test]
-fn a_pause_ends_no_line_without_a_prefix() {
+fn a_partial_line_of_a_bare_unit_does_not_time_out() {
     let directory = LogDirectory::new("pause");
     let [(from_api, mut api), (from_clock, mut clock)] = [pipe().expect("a pipe"), pipe().expect("a pipe")];
     let mut logd = Logd::start(directory.0.path(), Stdio::piped(), &[(&from_api, API.0), (&from_clock, "clock")]);
@@ -138,7 +140,8 @@ fn after_a_shutdown_the_files_do_not_wait_for_a_slow_reader() {
 
 #[test]
 fn a_slow_console_holds_up_no_unit() {
-    assert!(burst_to_a_slow_reader("console", &["--console"], kit::EVENTUALLY).0 < 1500);
+    let (lines, _) = burst_to_a_slow_reader("console", &["--console"], kit::EVENTUALLY);
+    assert!(lines < 1500);
 }
 
 /// Writes `count` lines of 1000 bytes through a logd that cannot write log files. Calls `may_read` with logd and the

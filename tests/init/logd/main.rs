@@ -186,10 +186,11 @@ fn startup_memory_is_returned_to_the_kernel() {
     };
 
     wait_until("it has started", || directory.lines("a.log") == ["first"]);
-    // The share is 40 to 65 %, since the page cache decides how much of the program a page fault maps again. The build
-    // for musl peaks at 350 kB, and has too little to give back.
+    // logd gives back 40 to 65 % of its peak: the page cache decides how much of the program a page fault maps again.
+    // The build for musl peaks at 350 kB, and has too little to give back.
     wait_until("a fifth of its peak is given back", || {
-        5 * size("VmRSS:") < 4 * size("VmHWM:") || size("VmRSS:") <= 360
+        let is_below_four_fifths = 5 * size("VmRSS:") < 4 * size("VmHWM:");
+        is_below_four_fifths || size("VmRSS:") <= 360
     });
 
     writer.write_all(b"second\n").expect("written");
@@ -217,7 +218,7 @@ fn termination_signals_do_not_stop_logd() {
 }
 
 #[test]
-fn a_stuck_standard_output_stops_no_pipe_and_what_it_missed_is_said() {
+fn a_stuck_stdout_blocks_no_unit_and_its_dropped_lines_are_reported() {
     let directory = LogDirectory::new("stuck");
     let (from_a, mut a) = pipe().expect("a pipe");
     let (from_b, mut b) = pipe().expect("a pipe");
@@ -409,7 +410,7 @@ fn a_logd_that_cannot_create_a_thread_leaves_the_lines_to_the_next() {
 }
 
 #[test]
-fn files_that_cannot_be_written_are_said_once_and_standard_output_goes_on() {
+fn an_unwritable_directory_is_reported_once_and_lines_still_reach_stdout() {
     let directory = LogDirectory::new("unwritable");
     let dir = directory.0.path().join("logs");
     File::create(&dir).expect("in the way");

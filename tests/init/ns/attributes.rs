@@ -258,11 +258,11 @@ fn a_secret_is_in_the_environment_of_its_unit_alone() {
     }
 
     // The secret must not be in the environment, the arguments or a memfd of PID 1. One memfd has the snapshot.
-    let path = |file: &str| format!("/proc/{}/{file}", node.pid);
+    let proc_path = |file: &str| format!("/proc/{}/{file}", node.pid);
     let is_memfd = |path: &String| std::fs::read_link(path).is_ok_and(|to| to.to_string_lossy().starts_with("/memfd:"));
-    let memfds: Vec<String> = (0..256).map(|fd| path(&format!("fd/{fd}"))).filter(is_memfd).collect();
+    let memfds: Vec<String> = (0..256).map(|fd| proc_path(&format!("fd/{fd}"))).filter(is_memfd).collect();
     assert!(!memfds.is_empty(), "PID 1 has no memfd");
-    for path in memfds.into_iter().chain(["environ", "cmdline"].map(path)) {
+    for path in memfds.into_iter().chain(["environ", "cmdline"].map(proc_path)) {
         // grep skips the holes of these sparse files. Its exit status is 1 if it has read a file without a match.
         let searched = std::process::Command::new("grep").args(["-q", "sesame", &path]).status().expect("grep");
         assert_eq!(searched.code(), Some(1), "{path}");
@@ -438,7 +438,7 @@ fn a_refused_limit_is_logged_once_and_the_nearest_is_set() {
 }
 
 #[test]
-fn no_more_is_granted_than_the_kernel_has() {
+fn a_huge_nofile_limit_is_lowered_to_the_allowed_maximum() {
     need!(kit::no_namespaces());
     // `CAP_SYS_RESOURCE` is bit 24. With it, PID 1 may raise the hard limit up to the kernel's maximum.
     let capabilities =
@@ -457,8 +457,8 @@ fn no_more_is_granted_than_the_kernel_has() {
 #[test]
 fn a_user_is_found_without_a_file_of_groups() {
     need!(kit::no_namespaces());
-    let keys = ["user = \"www\"", "user = 3333\ngroup = 7"];
-    for (keys, files) in keys.into_iter().zip(["@/etc/group", "@/etc/group @/etc/passwd"]) {
+    // Each row: the unit's keys, and the files that are removed.
+    for (keys, files) in [("user = \"www\"", "@/etc/group"), ("user = 3333\ngroup = 7", "@/etc/group @/etc/passwd")] {
         let without = with_accounts().replace("chmod 755", &format!("rm {files}; chmod 755"));
         let node = Plan::new("no-groups").table(&printing_unit(keys)).started_as(&without).start();
         node.wait_for("log/cluster-os/web.log", " over");

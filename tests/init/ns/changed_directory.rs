@@ -58,7 +58,7 @@ fn a_running_pid_1_takes_its_directory_back() {
 }
 
 #[test]
-fn a_start_takes_back_the_directories_of_earlier_ones() {
+fn a_start_restores_the_owner_and_mode_of_an_old_runtime_directory() {
     need!(kit::no_namespaces());
     let entrypoint = "sh -c 'mkdir -p /run/cluster-os/notify /run/cluster-os-0; touch /run/cluster-os/notify/lock; \
                       chown -R 65534 /run; chmod -R g+w /run; exec \"$@\"' sh {}";

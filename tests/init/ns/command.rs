@@ -97,6 +97,7 @@ fn pid_1_adds_no_output_to_a_command() {
     assert_eq!(node.read("out"), "a  b\n");
 }
 
+/// The command inherits the signal mask and the ignored signals with which PID 1 was started.
 #[test]
 fn it_gets_the_mask_and_the_ignored_signals_that_we_were_given() {
     need!(kit::no_namespaces());
@@ -132,6 +133,7 @@ fn unusual_inherited_state_is_harmless() {
     }
 }
 
+/// Standard descriptors that are closed at the start become `/dev/null`.
 #[test]
 fn closed_descriptors_are_filled_before_any_is_made() {
     need!(kit::no_namespaces());
@@ -165,10 +167,13 @@ fn the_stacks_of_new_processes_get_no_huge_page() {
         }
         // `wr` marks a writable mapping, and `nh` one for which huge pages are turned off.
         let allows_huge_pages = line.starts_with("VmFlags:") && line.contains(" wr") && !line.contains(" nh");
-        assert!(!(has_huge_pages && allows_huge_pages && kib >= 2048), "{maps}");
+        if has_huge_pages && allows_huge_pages {
+            assert!(kib < 2048, "{maps}");
+        }
     }
 }
 
+/// As a subreaper, the init exits with the status of a command that has left an orphan.
 #[test]
 fn it_is_no_pid_1_and_still_reaps() {
     need!(kit::no_namespaces());
@@ -178,7 +183,7 @@ fn it_is_no_pid_1_and_still_reaps() {
 }
 
 #[test]
-fn every_signal_is_the_commands() {
+fn every_signal_is_forwarded_to_the_command() {
     need!(kit::no_namespaces());
     let script = "for s in HUP INT QUIT USR1 USR2 TERM PWR 37; do trap \"echo $s >> @/got\" $s; done; echo ready > @/got; while :; do sleep 0.05; done";
     let node = Plan::new("forward").arguments(&["bash", "-c", script]).start();
@@ -262,6 +267,7 @@ fn orphans_get_a_term_and_a_bounded_grace() {
     assert!(node.read("out").contains(GRACE_IS_OVER), "{}", node.read("out"));
 }
 
+/// Without `/proc`, the exit does not wait out the grace period for orphans.
 #[test]
 fn without_proc_it_ends_as_fast() {
     need!(kit::no_namespaces());

@@ -106,7 +106,9 @@ fn a_program_in_the_foreground_is_followed_by_its_pid_file() {
     node.wait_state("checking", "starting");
 
     node.signal(libc::SIGTERM);
-    assert_eq!((node.end(), node.read("out").contains("status 9")), (0, false), "{}", node.read("out"));
+    assert_eq!(node.end(), 0, "{}", node.read("out"));
+    // No program has found an old pid file, at which it would have exited with 9.
+    assert!(!node.read("out").contains("status 9"), "{}", node.read("out"));
 }
 
 /// Waits until `unit` is up, its main process is the one that the pid file `file` names, and that process is not

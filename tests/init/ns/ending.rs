@@ -71,7 +71,7 @@ fn a_third_term_kills_at_once() {
 }
 
 #[test]
-fn a_command_beside_a_table_ends_it() {
+fn the_exit_of_the_command_stops_the_units_of_the_table() {
     need!(kit::no_namespaces());
     let call = ["--", "sh", "-c", "grep -q up @/events && exit 6"];
     let table = format!(

@@ -64,10 +64,10 @@ fn initctl_starts_stops_and_restarts_units() {
         error(1, "unable to start side within 1s: it is waiting for web (off); the request stands")
     );
 
-    let outcome = run_from_outside(&node, &["start", "web", "side", "--wait"]);
-    assert_eq!((outcome.0, outcome.2.as_str()), (Some(0), ""), "{outcome:?}");
-    assert!(outcome.1.contains(&up(&node, "web")), "{outcome:?}");
-    assert!(outcome.1.contains(&up(&node, "side")), "{outcome:?}");
+    let (code, out, err) = run_from_outside(&node, &["start", "web", "side", "--wait"]);
+    assert_eq!((code, err.as_str()), (Some(0), ""), "{out}");
+    assert!(out.contains(&up(&node, "web")), "{out}");
+    assert!(out.contains(&up(&node, "side")), "{out}");
     assert_ne!(node.unit_pid("web"), Some(before));
 
     // The unit is up, so it is not started again.
@@ -294,7 +294,7 @@ fn reexec_waits_for_the_new_program() {
 }
 
 #[test]
-fn it_waits_where_no_inotify_instance_is_left() {
+fn initctl_waits_and_follows_logs_without_inotify() {
     need!(kit::no_namespaces());
     let init = kit::public_init();
     let initctl = init.with_file_name("initctl").display().to_string();

@@ -197,7 +197,7 @@ fn status_watch_reports_the_end_of_the_node() {
 }
 
 #[test]
-fn the_status_of_a_unit_shows_lines_of_this_node_alone() {
+fn the_status_of_a_unit_omits_log_lines_from_before_the_boot() {
     need!(kit::no_namespaces());
     let old = "sh -c 'mkdir @/log/cluster-os && echo 2020-01-01T00:00:00.000Z earlier >@/log/cluster-os/web.log && exec \"$@\"' sh {}";
     let table = "[unit.web]\nexec = [\"sh\", \"-c\", \"echo today; exec sleep 1000\"]\n";

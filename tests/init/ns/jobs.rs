@@ -99,7 +99,7 @@ fn jobs_run_at_their_times() {
 }
 
 #[test]
-fn times_are_those_of_the_zone_of_the_job_or_the_node_for_every_caller() {
+fn next_start_follows_the_time_zone_of_the_job_or_node_not_of_the_caller() {
     need!(kit::no_namespaces());
     need!((!Path::new("/usr/share/zoneinfo/Asia/Tokyo").exists()).then_some("no tzdata"));
     let at_five = |name: &str, keys: &str| job(name, &format!("schedule = \"0 5 * * *\"\n{keys}"), "true");
@@ -152,7 +152,7 @@ fn jobs_run_without_a_writable_run() {
 }
 
 #[test]
-fn background_tasks_outlive_their_run_unless_kill_is_written() {
+fn background_tasks_outlive_their_run_unless_the_job_sets_kill() {
     need!(kit::no_namespaces());
     let task = |name: &str| {
         format!("(until [ -e @/go ]; do sleep 0.05; done; echo {name} >>@/events) & echo run-{name} >>@/events")
@@ -220,8 +220,8 @@ fn catch_up_repeats_a_run_that_a_shutdown_has_cut_off_and_no_other() {
 fn give_up_counts_failed_runs() {
     need!(kit::no_namespaces());
     // The second run succeeds, which resets the count of failures.
-    let fails = |name: &str, first: &str| {
-        format!("echo {name} >>@/events; runs=$(grep -c {name} @/events); {first}; [ $runs = 2 ] || exit 3")
+    let fails = |name: &str, before_exit: &str| {
+        format!("echo {name} >>@/events; runs=$(grep -c {name} @/events); {before_exit}; [ $runs = 2 ] || exit 3")
     };
     // The seventh run of `ends` shuts the node down, so that run first waits until `stays` has given up.
     let waits = "[ $runs != 7 ] || until [ -e @/go ]; do sleep 0.05; done";
@@ -239,8 +239,9 @@ fn give_up_counts_failed_runs() {
 
     std::fs::write(node.dir.join("go"), "").expect("a file");
     wait_until("the other job has run again", EVENTUALLY, || count(&node, "ends") >= 7);
+    assert_eq!(node.end(), 3);
     // Each job has one failure, one success, and then its limit of failures: 2 + 2 and 2 + 5 runs.
-    assert_eq!((node.end(), count(&node, "stays"), count(&node, "ends")), (3, 4, 7));
+    assert_eq!((count(&node, "stays"), count(&node, "ends")), (4, 7));
 }
 
 #[test]
@@ -307,7 +308,7 @@ fn a_service_waits_for_the_first_run_only() {
 }
 
 #[test]
-fn an_upgrade_renews_jobd_and_another_initctl_is_named() {
+fn a_reexec_replaces_jobd_and_another_initctl_in_path_is_reported() {
     need!(kit::no_namespaces());
     let programs = kit::directory("programs");
     let built = kit::init().with_file_name("");

@@ -136,7 +136,9 @@ fn a_slow_reader_fails_no_status_and_gets_the_last_lines() {
     };
     // Reads 500 bytes a second for six seconds. One pass of logd's loop then takes longer than five seconds, after
     // which logd could count as stalled.
-    (0..300).for_each(|_| _ = read(10));
+    for _ in 0..300 {
+        read(10);
+    }
     std::thread::scope(|scope| {
         let status = scope.spawn(|| initctl(&["status", "logd", "--pid", &pid]));
         while !status.is_finished() {
@@ -151,7 +153,9 @@ fn a_slow_reader_fails_no_status_and_gets_the_last_lines() {
     node.signal(libc::SIGTERM);
     // Reads slowly for five seconds. That exceeds the shutdown budget, and the time after which PID 1 kills a hanging
     // logd.
-    (0..250).for_each(|_| _ = read(10));
+    for _ in 0..250 {
+        read(10);
+    }
     while read(1 << 20) > 0 {}
     assert_eq!(node.end(), 0);
     assert_eq!(String::from_utf8_lossy(&shown).matches("burst | x").count(), 4000);
@@ -254,7 +258,7 @@ fn syslog_does_not_block_while_logd_cannot_start() {
 }
 
 #[test]
-fn a_line_of_a_background_task_outlasts_its_job() {
+fn a_background_task_completes_a_partial_line_after_its_job_has_exited() {
     need!(kit::no_namespaces());
     let job = "type = \"oneshot\"\nschedule = \"0 0 1 1 *\"\nrun-at-start = true\nlog = { prefix = false }";
     // `clock` leaves no background task, so its partial line times out. `api` wrote earlier, so once the line of
@@ -523,7 +527,7 @@ fn a_silent_process_has_no_lines() {
 }
 
 #[test]
-fn where_the_pipe_is_full_the_next_process_begins_a_line() {
+fn a_restarted_process_starts_on_a_new_line_even_if_the_pipe_is_full() {
     need!(kit::no_namespaces());
     let long = "7".repeat(500);
     let table = format!(
@@ -578,15 +582,17 @@ fn nodes_that_share_a_log_directory_keep_their_own_lines() {
     }
 
     // A restarted logd keeps its own files. Files that no node uses any more are taken over by the next node.
-    let logd = nodes[1].1.running("logd");
+    let (_, two) = &nodes[1];
+    let logd = two.running("logd");
     kit::kill(logd, libc::SIGKILL);
-    wait_until("another logd", SOON, || nodes[1].1.unit_pid("logd").is_some_and(|now| now != logd));
-    kit::kill(nodes[1].1.running("web"), libc::SIGKILL);
-    wait_until("it begins again", EVENTUALLY, || logged_lines(&nodes[1].1, &["-n", "all"]).len() == 40000);
-    assert_eq!(logged_lines(&nodes[1].1, &["--previous", "-n", "all"]), whole("two"));
+    wait_until("another logd", SOON, || two.unit_pid("logd").is_some_and(|now| now != logd));
+    kit::kill(two.running("web"), libc::SIGKILL);
+    wait_until("it begins again", EVENTUALLY, || logged_lines(two, &["-n", "all"]).len() == 40000);
+    assert_eq!(logged_lines(two, &["--previous", "-n", "all"]), whole("two"));
 
-    nodes[0].1.signal(libc::SIGTERM);
-    nodes[0].1.end();
+    let (_, one) = &mut nodes[0];
+    one.signal(libc::SIGTERM);
+    one.end();
     let next = start("four");
     wait_until("all its lines", EVENTUALLY, || logged_lines(&next, &["-n", "1"]) == ["four 20000"]);
     assert_eq!(logged_lines(&next, &["-n", "all"]), [whole("one"), whole("four")].concat());
@@ -597,7 +603,7 @@ fn nodes_that_share_a_log_directory_keep_their_own_lines() {
 }
 
 #[test]
-fn a_process_that_holds_its_log_pipe_does_not_hold_pid_1() {
+fn a_locked_log_pipe_does_not_block_pid_1() {
     need!(kit::no_namespaces());
     let table =
         "[unit.web]\nexec = [\"sleep\", \"1000\"]\nfinish = [\"true\"]\n[unit.other]\nexec = [\"sleep\", \"1000\"]\n";

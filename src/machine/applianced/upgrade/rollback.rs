@@ -56,8 +56,9 @@ fn roll_back(paths: &Paths, caller: Caller) -> Result<(), Failure> {
     let (status, RunningImage { version: running, .. }) = machine.ok_or_else(|| refusal(NOT_AN_APPLIANCE))?;
     let device = status.esp_for_upgrade().map_err(refusal)?;
 
-    // The node.yaml that the previous image has to accept; `None` skips that check.
-    let content = match caller {
+    // The node.yaml that the previous image has to accept; `None` skips that check. An error in reading it counts only
+    // further down, once there is a previous image to check.
+    let read_node_yaml = match caller {
         Caller::Owner => Some(crate::settings::stored_node_yaml(paths)),
         // An unreadable file does not stop this rollback, because the owner may be unable to log in and repair it. The
         // trial boot then decides.
@@ -90,7 +91,7 @@ fn roll_back(paths: &Paths, caller: Caller) -> Result<(), Failure> {
         }
     };
 
-    let content = content.transpose()?;
+    let content = read_node_yaml.transpose()?;
     if let Some(content) = &content {
         drop(print_text(&format!("Checking that {previous} accepts node.yaml and your units ...\n")));
         check_configuration(paths, &esp, facts.loader(), &previous, content).map_err(refusal)?;
@@ -145,23 +146,23 @@ fn check_configuration(
     let root = paths.resolve(Path::new(PREVIOUS_ROOT));
     let answers = unpack_programs(esp, loader, previous, &root)
         .and_then(|()| Ok((ask_for_keys(&root, content)?, unit_mistakes(paths, &root)?)));
-    // What stays only takes memory until the next boot.
+    // If the removal fails, the files only take memory until the next boot.
     drop(fs::remove_dir_all(&root));
-    let (answer, unit_mistakes) = answers.map_err(|error| {
+    let (keys, units_refusal) = answers.map_err(|error| {
         format!("unable to run the programs of {previous}: {}; nothing was changed", reason(&error))
     })?;
 
-    if !answer.status.success() {
-        let message = printable(String::from_utf8_lossy(&answer.stderr).replace(PREVIOUS_ROOT, "").trim());
+    if !keys.status.success() {
+        let message = printable(String::from_utf8_lossy(&keys.stderr).replace(PREVIOUS_ROOT, "").trim());
         bail!("{previous} refuses node.yaml; change it with 'node-agent config edit'. That image says: {message}");
     }
-    if String::from_utf8_lossy(&answer.stdout).lines().count() < NodeYaml::parse(content).login.keys.len() {
+    if String::from_utf8_lossy(&keys.stdout).lines().count() < NodeYaml::parse(content).login.keys.len() {
         bail!(
             "{previous} would miss an SSH key of node.yaml; with 'node-agent config edit', put each key on a line that \
              begins with '- '"
         );
     }
-    if let Some(message) = unit_mistakes {
+    if let Some(message) = units_refusal {
         bail!(
             "{previous} would leave out all your units; change units.d on the partition config, and type 'initctl \
              reload'. That image says: {message}"

@@ -192,8 +192,9 @@ fn go_back(paths: &Paths, mut record: Record) {
     if let Some(finding) = record.soak.finding(&version, record.obstacle.as_deref(), clock::unix_time()) {
         warn!("{finding}");
     }
-    // The release is blocked, unless it is to get another try, and the record says so.
-    if record.soak.bars() || !can_be_excused(&record) || !record.store(paths) {
+    // The release gets another try only if the record that says so is stored. Otherwise it is blocked.
+    let gets_another_try = !record.soak.bars() && can_be_excused(&record) && record.store(paths);
+    if !gets_another_try {
         upgrade_state::record_rollback(paths, &version);
     }
     if record.obstacle.is_some() {

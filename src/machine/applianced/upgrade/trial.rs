@@ -162,7 +162,10 @@ fn run_trial(
 /// result still has that lock.
 fn change(paths: &Paths, device: &Path, running: &Version, plans: &[Plan]) -> base::Result<Esp> {
     let esp = Esp::open(paths, device, true)?;
-    esp.change(running, plans).map(|()| esp).map_err(|error| reason(&error).into())
+    match esp.change(running, plans) {
+        Ok(()) => Ok(esp),
+        Err(error) => Err(reason(&error).into()),
+    }
 }
 
 /// Returns when the image is to be marked good. Otherwise reboots, and fails with the cause.
@@ -173,7 +176,7 @@ fn await_healthy(paths: &Paths, running: &Version, mut trial: Trial, timeout: Du
     }
     let mut observer = trial.expectation().map(|expectation| Observer::new(paths, expectation.probe_image.clone()));
     let began = Instant::now();
-    let is_stored = paths.trial().exists();
+    let had_baseline_file = paths.trial().exists();
     let mut open_checks = trial.checks();
     let mut shown = None;
 
@@ -193,10 +196,10 @@ fn await_healthy(paths: &Paths, running: &Version, mut trial: Trial, timeout: Du
             checks.0.insert(Check::Signature, signatures.check(&product, signature::trusted_keys(paths)));
         }
         // A costly check is not repeated once it has passed.
-        open_checks.retain(|check| !check.is_costly() || checks.0.get(check) != Some(&Ok(())));
+        open_checks.retain(|check| !(check.is_costly() && checks.0.get(check) == Some(&Ok(()))));
 
         // The owner waives the checks by deleting the file of the baseline. A later problem creates that file again.
-        if is_stored && !paths.trial().exists() {
+        if had_baseline_file && !paths.trial().exists() {
             trial.waive();
             open_checks = trial.checks();
             observer = None;
