@@ -62,6 +62,7 @@ for lint; do
         check clippy-suites cargo clippy --quiet --locked --test '*' -- -D warnings
         check clippy-fuzzer clippy_of_fuzzer
         ;;
+    # Prints the usage from the top of this file.
     *) sed -n '2,5s/^# \{0,1\}//p' tests/lint.sh >&2 && exit 64 ;;
     esac
 done

@@ -38,6 +38,7 @@ trap 'exit 130' INT TERM HUP
 # `as_root COMMAND...` runs COMMAND in the system, without the variables of this host.
 as_root() {
     local init
+    # The only child of unshare is the system's PID 1.
     read -r init _ <<<"$(<"/proc/$holder/task/$holder/children")"
     nsenter --target "$init" --mount --pid --uts --ipc env -i PATH=/usr/sbin:/usr/bin DEBIAN_FRONTEND=noninteractive "$@"
 }
@@ -111,6 +112,7 @@ lab_runs() {
     grep -qx '20 of 20 pings' <<<"$printed" || because "there is no full mesh" || return
     ! grep -E 'Compiling clusteros-appliance' <<<"$printed" || because "the lab has compiled the machine's crates" || return
 
+    # The output ends with a command to try, which is typed next.
     typed=${printed##*try: }
     attempt as_owner || return
     [ "$(grep -c '^peer: ' <<<"$printed")" = 4 ] || because "the advised command shows no four peers"

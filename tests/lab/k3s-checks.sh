@@ -26,6 +26,7 @@ log=(--device /dev/kmsg --cap-add SYSLOG)
 # Each new process is slow under emulation. So the checks wait without sleep(1), avoid `podman rm`, and switch off Go's
 # garbage collector.
 export GOGC=off
+# Nothing writes to this FIFO, so a read of it lasts until its timeout.
 mkfifo /tmp/never && exec {never}<>/tmp/never
 sleep() { read -r -t "$1" -u "$never" || true; }
 kill_node() {
@@ -46,9 +47,9 @@ has_log_line() { lines | grep -E -- "$1"; }
 refusal='node-agent: error: unable to start k3s: '
 # `said TEXT...` succeeds if the node's log contains one of the texts. It is polled, so it uses only shell builtins.
 said() {
-    local lines='' text
-    read -r -d '' lines </var/log/node1
-    for text; do [[ $lines != *"$text"* ]] || return 0; done
+    local content='' text
+    read -r -d '' content </var/log/node1
+    for text; do [[ $content != *"$text"* ]] || return 0; done
     return 1
 } 2>/dev/null
 begun() { said 'k3s stand-in is up and running'; }
@@ -86,14 +87,14 @@ advised() { [[ $told == *"$1"* ]] || because "it does not say '$1', but $told"; 
 # --- a container that has everything -------------------------------------------------------------------------------
 
 green() {
-    local open
+    local ok_count
     start "${all[@]}" -e STAND_IN_PREFLIGHT=1 -e STAND_IN_LEFT=/ || return
     within "$generous" over
     begun || because "k3s does not start: $(lines | tail -n 3)" || return
 
     has_log_line 'preflight ' || true
-    open=$(has_log_line 'preflight .*: ok$' | wc -l) || true
-    [ "$open" = 8 ] || because "not all gates are open: $(has_log_line 'preflight ' | grep -v ': ok$' | head -n 1)" || return
+    ok_count=$(has_log_line 'preflight .*: ok$' | wc -l) || true
+    [ "$ok_count" = 8 ] || because "not all gates are open: $(has_log_line 'preflight ' | grep -v ': ok$' | head -n 1)" || return
 
     # A container with a network would have a default route, so one is added.
     in_container ip route add default dev lo || because "there is no default route to be had" || return
@@ -112,6 +113,7 @@ nothing_is_left() {
         cat /proc/self/mountinfo; ls /run/netns; ip -o link; cat /proc/[0-9]*/comm; true' >/tmp/left || return
     cat /tmp/left
 
+    # The lines before `---` show the state after k3s has stopped, and the rest that after k3s-pods has.
     sed '/^---/,$d' /tmp/left | grep kubepods || because "pods have ended with k3s" || return
     sed '1,/^---/d' /tmp/left >/tmp/after
     grep ': wg0:' /tmp/after || because "wg0 is gone" || return
@@ -185,15 +187,15 @@ node_name() {
 }
 
 node_password() {
-    local joined ended=0
-    joined=/var/lib/containers/storage/volumes/node1-var/_data/lib/rancher/k3s/agent
-    mkdir -p "$joined" && touch "$joined/client-kubelet.crt"
+    local agent_dir ended=0
+    agent_dir=/var/lib/containers/storage/volumes/node1-var/_data/lib/rancher/k3s/agent
+    mkdir -p "$agent_dir" && touch "$agent_dir/client-kubelet.crt"
     # The earlier starts have kept a password in the volume.
-    rm -f "$joined/../node/password"
+    rm -f "$agent_dir/../node/password"
     refused node-password "${all[@]}" &&
         advised 'k3s kubectl delete node node1; then start again with NODE_K3S_IGNORE=node-password' &&
         taken "${all[@]}" -e NODE_K3S_IGNORE=node-password || ended=$?
-    rm -r "$joined"
+    rm -r "$agent_dir"
     return "$ended"
 }
 

@@ -76,6 +76,7 @@ adapt_compose() {
         echo '# this host refuses --privileged, so the nodes get single capabilities' >&3
         export CLUSTEROS_PRIVILEGED=false
         capabilities+=', SYS_ADMIN, SYS_PTRACE'
+        # The OOM scores are restricted only on a host without CAP_SYS_RESOURCE, and for a k3s before 1.32.
         has_sys_resource || ((${minor%%.*} >= 32)) || restrict_oom_scores "$files/data" || return
     fi
 
@@ -141,6 +142,7 @@ then_kubernetes() {
     type_line 3 || return
     has_printed '5 of 5 nodes Ready in Kubernetes' || return
 
+    # The output ends with a command to try, which is typed next.
     typed=${printed##*try: }
     attempt env || return
     [ "$(grep -c '^node[1-5] *Ready ' <<<"$printed")" = 5 ] || because "the advised command lists no five Ready nodes"

@@ -34,6 +34,7 @@ CLUSTEROS_ENGINE=podman "$repo/images/build" node command || fail "unable to bui
 limits=(--ulimit nofile=1024:1024 --ulimit nproc=1000:1000)
 
 said=$(podman run --rm "${limits[@]}" --network none --volume "$(command -v busybox):/busybox:ro" clusteros-init:latest /busybox sh -c 'id -u; exit 7')
+# Compares the exit status and the output, which is the container's user id.
 [ "$? $said" = '7 65532' ] || fail "a command ended otherwise, and said $said"
 
 wrap=$(podman image mount clusteros-init:latest)/clusteros-wrap

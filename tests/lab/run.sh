@@ -56,7 +56,9 @@ file_has() { grep -Eqs -- "$2" "$1"; }
 sum() { sha256sum <"$1"; }
 # `size FILE` prints the size of FILE in bytes, so that a check can read only what is appended later.
 size() { stat -c %s "$1" 2>/dev/null || echo 0; }
+# `since FILE OFFSET` prints what follows the first OFFSET bytes of FILE.
 since() { tail -c "+$(($2 + 1))" "$1" 2>/dev/null; }
+# `new_says FILE OFFSET PATTERN` succeeds if that part of FILE matches PATTERN.
 new_says() { since "$1" "$2" | grep -E -- "$3" >/dev/null; }
 
 mesh_pings() {
@@ -114,6 +116,7 @@ idle() {
     [ "$before" = "$after" ] || because "$((after - before)) context switches in 20 s"
 }
 
+# `is_newer FILE STAT` succeeds if the mtime, ctime or inode of FILE differs from the earlier STAT.
 is_newer() { [ "$(stat -c %Y%Z%i "$1" 2>/dev/null)" != "$2" ]; }
 # Checks that `systemctl` and `journalctl` work on a node.
 habits() {
@@ -439,17 +442,17 @@ no_net_admin() {
 # Prints the namespaces of all running nodes, and the pids of the parent and grandparent of each node's PID 1. It holds
 # each namespace open by a descriptor in $held, because the kernel gives a free inode number to the next namespace.
 belongings() {
-    local dir pid holder namespace fd
+    local dir pid parent namespace fd
     for dir in "$LAB_STATE"/node*/; do
         pid=$(pid1 "$(basename "${dir%/}" | tr -dc 0-9)") || continue
-        holder=$(awk '/^PPid/ { print $2 }' "/proc/$pid/status")
+        parent=$(awk '/^PPid/ { print $2 }' "/proc/$pid/status")
         for namespace in "/proc/$pid/ns"/{pid,mnt,uts,ipc}; do
             exec {fd}<"$namespace" && held+=("$fd") && readlink "$namespace"
         done
         # The network namespace is not held open, because `lab down` waits for its end. A veth vanishes with it, and so
         # shows that it has ended.
         ip link add "${LAB_BRIDGE}w${#held[@]}" type veth peer name witness netns "$pid" || return
-        printf '%s\n' "process:$holder" "process:$(awk '/^PPid/ { print $2 }' "/proc/$holder/status")"
+        printf '%s\n' "process:$parent" "process:$(awk '/^PPid/ { print $2 }' "/proc/$parent/status")"
     done
 }
 
@@ -466,6 +469,7 @@ remaining_links_and_mounts() {
     grep "$LAB_STATE" /proc/mounts
 }
 prints_nothing() { [ -z "$("$1")" ]; }
+# `vanish FUNCTION` waits until FUNCTION lists nothing.
 vanish() { within "$generous" prints_nothing "$1" || because "left behind: $("$1" | sort -u | tr '\n' ' ')"; }
 
 down_leaves_nothing() {
@@ -523,7 +527,7 @@ other_state() {
 # Enables the example gossip-serf.toml on node2, and checks that Serf's agent forms a mesh with gossipd on the other
 # nodes.
 real_serf() {
-    local directory=$LAB_STATE/node2/etc/units.d serf
+    local directory=$LAB_STATE/node2/etc/units.d serf_pid
     lab down || return
     nodes=(1 2 3)
 
@@ -533,9 +537,9 @@ real_serf() {
     [ "$(program 1) $(program 2) $(program 3)" = 'gossipd serf gossipd' ] || because "gossip is $(program 1), $(program 2) and $(program 3)" || return
 
     rm "$directory/gossip-serf.toml"
-    serf=$(unit 2 gossip pid)
+    serf_pid=$(unit 2 gossip pid)
     lab exec 2 initctl reload || return
-    within 30 is_back 2 gossip "$serf" || because "gossip is $(unit 2 gossip state) after it is gossipd again" || return
+    within 30 is_back 2 gossip "$serf_pid" || because "gossip is $(unit 2 gossip state) after it is gossipd again" || return
     [ "$(program 2)" = gossipd ] || because "gossip of node2 is still $(program 2)" || return
     within "$generous" sees_all 2 3 || because "node2 sees $(serf_of 2 members)" || return
     mesh_pings
@@ -548,15 +552,15 @@ sees_all() { [ "$(serf_of "$1" members -status=alive | wc -l)" = "$2" ]; }
 # Checks that ten nodes form a mesh from the cluster key alone, without join addresses or a bootstrap node. It prints
 # how long that took; src/docs/figures.md quotes this time.
 key_alone() {
-    local state=$checks/lan k started ended up=0
+    local state=$checks/lan k started ended up_status=0
     lab down || return
     for k in {1..10}; do
         mkdir -p "$state/node$k"
         printf '%s\n' -NODE_BOOTSTRAP -NODE_ADVERTISE NODE_JOIN=lan >"$state/node$k/knobs"
     done
 
-    LAB_STATE=$state lab up 10 | tee "$checks/lan.said" || up=1
-    [ "$up" = 0 ] || tail -n 20 "$state"/node*/log/gossip.log
+    LAB_STATE=$state lab up 10 | tee "$checks/lan.said" || up_status=1
+    [ "$up_status" = 0 ] || tail -n 20 "$state"/node*/log/gossip.log
     started=$(stamp <"$state/node10/log/identity.log" | head -n 1)
     ended=$(cat "$state"/node*/log/node-agent.log | grep 'authenticated successfully' | stamp | sort -n | tail -n 1)
     LAB_STATE=$state lab down --purge
@@ -637,7 +641,7 @@ kubernetes_refused() {
 # Starts three k3s servers with NODE_EXPECT=3 and no bootstrap node. Exactly one must initialise the k3s cluster, and
 # the others must join it.
 expect() {
-    local state=$checks/expect k first ended=0
+    local state=$checks/expect k founder_config ended=0
     fake_k3s "$checks/fake-k3s" || return
     lab down || return
     for k in 1 2 3; do
@@ -647,15 +651,16 @@ expect() {
 
     LAB_STATE=$state lab up 3 --k3s "$checks/fake-k3s" || ended=1
     within "$generous" told_how "$state" || ended=1
-    first=$(grep -lx 'cluster-init: true' "$state"/node*/rancher/etc/k3s/config.yaml)
-    k=${first#"$state/node"}
+    founder_config=$(grep -lx 'cluster-init: true' "$state"/node*/rancher/etc/k3s/config.yaml)
+    # The path of the founder's config.yaml is $state/nodeK/..., from which this takes K.
+    k=${founder_config#"$state/node"}
     LAB_STATE=$state mesh "${k%%/*}" >"$checks/first"
     grep -h 'servers of k3s' "$state"/node*/log/k3s.log || true
     [ "$ended" = 0 ] || tail -n 5 "$state"/node*/log/k3s.log
     LAB_STATE=$state lab down
 
     [ "$ended" = 0 ] || because "not every server has begun or joined" || return
-    [ "$(wc -l <<<"$first")" = 1 ] && [ -n "$first" ] || because "the cluster was begun by: ${first:-no server}" || return
+    [ "$(wc -l <<<"$founder_config")" = 1 ] && [ -n "$founder_config" ] || because "the cluster was begun by: ${founder_config:-no server}" || return
     [ "$(cat "$state"/node*/rancher/etc/k3s/config.yaml | grep -cx "server: \"https://$(<"$checks/first"):6443\"")" = 2 ] ||
         because "the others join: $(grep -h ^server: "$state"/node*/rancher/etc/k3s/config.yaml | tr '\n' ' ')"
 }

@@ -91,6 +91,7 @@ init_image() {
     LAB_BIN_ARM64=$arm64_programs "$repo/images/release" --draft --arch arm64 || return
     for arch in amd64 arm64; do
         image=$(echo "$made"/clusteros-init-*.oci.tar) || return
+        # Appends the tag, which is the version in the archive's name.
         image=$image:$(basename "${image##*/clusteros-init-}" .oci.tar) || return
         image=$(own_podman pull --quiet --arch "$arch" "oci-archive:$image") || return
         root=$(own_podman image mount "$image") || return

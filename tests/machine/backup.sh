@@ -21,6 +21,7 @@ settings=$'  bootstrap: true\nbackup: {to: "rest:http://10.99.0.254:8000", passw
 
 # `plain ARGUMENT...` runs the host's restic on the machine's repository.
 plain() { RESTIC_PASSWORD=a-password restic --no-cache --no-lock --repo "$run/server/node1" "$@"; }
+# `state FILTER` applies a jq filter to the machine's backup.json, and fails if the result is null or false.
 state() { inside cat /var/lib/cluster-os/backup.json | jq -er "$1"; }
 # `last_kind [PATH]` prints the tag without `=` of the last snapshot, such as `complete`.
 last_kind() { plain snapshots --json --path "${1:-$volume}" | jq -r 'last | .tags[] | select(test("=") | not)'; }
@@ -38,6 +39,7 @@ boots() {
     within "$generous" inside wget -qO /dev/null http://10.99.0.254:8001/ || return
     within "$generous" inside node-agent status --check
 }
+# Stops the servers of `boots`, and cuts the power.
 cuts() { kill "${servers[@]}" && power_off; }
 
 as_nobody() { setpriv --reuid=65534 --regid=65534 --clear-groups "$@"; }
@@ -114,6 +116,7 @@ begins_by_itself() {
     has "$(inside initctl logs node-backup)" 'made the repository' || return
     inside node-agent status --check
 }
+# Succeeds if /var and PostgreSQL's volume are both mounted through the device mapper.
 is_mapped() { inside grep ' /var .* /dev/dm-0 ' /proc/self/mountinfo && inside grep " $postgres_volume .* /dev/dm-1 " /proc/self/mountinfo; }
 
 # The mapping must not outlast the mount, or the owner could not check or unplug the disk.
@@ -254,6 +257,7 @@ check parts prepare
 [ "$failed" != 0 ] || check begins-by-itself begins_by_itself
 for round in $(seq "${ROUNDS:-10}"); do
     [ "$failed" != 0 ] || check "saves-a-running-database-$round" saves_a_running_database
+    # Keeps the number of rows after the first round.
     : "${first_rows:=${last_rows:-}}"
 done
 if [ "${1:-}" = pause ]; then

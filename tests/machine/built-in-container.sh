@@ -43,6 +43,7 @@ builds() {
     env "${command[@]/#docker/$1}" --secret id=key,src=../key.pem --network host "${@:2}" \
         --build-arg={BASE=localhost/base,BUILD_K3S_LIST=none,APPLIANCE_KERNEL=linux-image-cloud-amd64} || return
     xz --test target/disks/*.img.xz || return
+    # Line 6 of an upgrade file has its signature, in base64.
     [[ $(sed -n '6{p;q}' target/disks/*.upgrade) == 'signature '*== ]]
 }
 by_docker() { ENGINE_NETWORK=host engine_start "$scratch/engine" && builds docker; }

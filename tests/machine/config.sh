@@ -180,6 +180,7 @@ last_good() {
     within "$generous" is_up
 }
 
+# `has_nested_address ADDRESS` succeeds if the stored node.yaml has virtual_ip below `capabilities`, and not at the top.
 has_nested_address() { stored | grep -A 1 '^ *capabilities:' | grep -F "virtual_ip: \"$1\"" && ! stored | grep ^virtual_ip; }
 # Version 0.1.0 refuses virtual_ip at the top level, and the owner may roll back to it.
 virtual_ip() {

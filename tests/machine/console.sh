@@ -169,6 +169,7 @@ time_of_the_host() {
     local ahead=7200
     agent set-time '.error.desc | contains("before this program was built")' '"time":1' || return
     agent set-time '.return == {}' "\"time\":$((EPOCHSECONDS + ahead))000000000" || return
+    # The reply is in nanoseconds, and must be within ten minutes of the time that was set.
     agent get-time ".return / 1e9 - now - $ahead | fabs < 600" || return
     # Without an argument, the time comes from the hardware clock, which the request above has set.
     inside date -s "@$EPOCHSECONDS" || return

@@ -25,6 +25,7 @@ image() {
     local real=$LAB_BIN/applianced
     LAB_BIN=$run/bin first --k3s "$real" "$run/node.yaml"
 }
+# `crashes once|twice` power-cycles the machine with that product name, which the wrapper of `image` reads.
 crashes() { power_off && APPLIANCE_QEMU="-smbios type=1,product=$1" power_on; }
 is_unhealthy() { ! inside node-agent status --check; }
 

@@ -26,7 +26,7 @@ is_whole() {
     grep -q ' files, .* clusters$' "$run/said" || because "the boot partition cannot be read" || return
     ! grep -iE 'share|circular|truncat|invalid|bad |beyond|corrupt|delet|dupl' "$run/said" | grep -v 'Dirty bit' ||
         because "the boot partition is not whole" || return
-    # During the first boot, the power may be cut before the data partition exists.
+    # Only a cut during the first boot may leave no data partition, and then nothing more is checked.
     [ "$(sfdisk --part-label "$copy" 3 2>/dev/null)" = data ] || [ "$moment" != first_start ] || return 0
     has_whole_data "$copy"
 }
@@ -47,19 +47,19 @@ comes_back() {
 # Cuts the power during a first boot: in even rounds while the machine creates its data partition, in odd rounds while
 # it creates its identity.
 first_start() {
-    local made signs=('making the partition' 'dhcp is up')
+    local announced_id signs=('making the partition' 'dhcp is up')
     appliance stop || return
     rm -rf "$run/disks" || return
 
     power_on || return
     within "$generous" shows "${signs[round % 2]}" || return
     cut_within 3 || return
-    made=$(sed -n "s/.*this node's id is \([^ ]*\) from now on.*/\1/p" "$run/node1/console.log")
+    announced_id=$(sed -n "s/.*this node's id is \([^ ]*\) from now on.*/\1/p" "$run/node1/console.log")
 
     is_whole || return
     start || return
     inside node-agent info >"$run/before" || return
-    [ -z "$made" ] || grep -qF "$made" "$run/before" || because "it was $made, and is another node now"
+    [ -z "$announced_id" ] || grep -qF "$announced_id" "$run/before" || because "it was $announced_id, and is another node now"
 }
 
 later_start() {

@@ -123,6 +123,7 @@ has_new_k3s() { [[ $(inside k3s --version) == *v1.37.0* ]] || because "k3s is $(
 another_k3s() {
     local sum
     sum=$(sha256sum <"$run/k3s-new" | cut -d ' ' -f 1)
+    # A checksum of the right length that does not match.
     names_k3s "$(printf 'a%063d' 0)" || return
     await_status "its SHA-256 is $sum" || return
     finds 'its SHA-256 is' || return

@@ -48,6 +48,7 @@ files() (
     mcopy -s -i "$run/$1@@1M" '::*' esp && mcopy -s -i "$run/$1@@513M" '::*' config || exit
     # Each release of zstd compresses differently.
     unpack_initramfs esp/EFI/clusteros/*.initrd root && rm esp/EFI/clusteros/*.initrd || exit
+    # Lists each path with its mode and link target, and then the checksums of the regular files.
     find . -printf '%p %m %l\n' -type f -fprint0 ../names | sort && sort -z ../names | xargs -0 sha256sum
 )
 # `same_files RELEASE FIRST` compares the files of two images.

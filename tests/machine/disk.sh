@@ -145,6 +145,7 @@ all() {
     within "$generous" finds_nothing_to_do || because "node2 does not keep the new system: $said" || return
     same
 }
+# Also sets $said of the caller, which prints it after a timeout.
 finds_nothing_to_do() {
     said=$(appliance exec 2 node-agent upgrade /var/good --all) && [[ $said == *'done: 3 machines have '* ]]
 }

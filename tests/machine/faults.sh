@@ -35,6 +35,7 @@ complains() {
 }
 is_healthy() { inside node-agent status --check; }
 
+# Succeeds if the console has the page in colour. Its copy in the log has none.
 has_page() { grep -qa $'^\e\\[[0-9;]*mnode1 is healthy' "$run/node1/console.log"; }
 serial() {
     within "$generous" shows '| peers      0, 0 connected' || because "the state is not in the log" || return
@@ -77,6 +78,7 @@ larger() {
 }
 full() {
     is_healthy || return
+    # fallocate takes all but a megabyte, and cat the rest.
     # shellcheck disable=SC2016 # the guest's shell expands it
     inside sh -c 'fallocate -l $(($(df -k /var | awk "END { print \$4 }") * 1024 - 999999)) /var/large
         cat /dev/zero >/var/rest; sync' || true

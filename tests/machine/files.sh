@@ -23,6 +23,7 @@ await_node_status() { within "$generous" has_status "$@" || because "the status 
 # `runs K MINOR` waits until machine K runs that k3s. The wait is shorter than the five minutes after which k3s would
 # start anyway, without a unit that hangs.
 runs() { within 200 on_machine "$1" grep -qsx "$2" /run/k3s-runs || because "node$1 does not run $2: $(on_machine "$1" initctl logs k3s-binary)"; }
+# `has_only K FILE` succeeds if $run/FILE is the only k3s in the store of machine K, which names it by its checksum.
 has_only() { [ "$(on_machine "$1" sh -c "ls $store | xargs")" = "$(sum "$2") selected" ]; }
 keeps_only() { within "$generous" has_only "$@" || because "node$1 has $(on_machine "$1" ls "$store")"; }
 
@@ -126,7 +127,7 @@ power_cut() {
     on_machine 1 sh -c 'wget -q -O /data/new http://10.99.0.254/k3s-37 && mv /data/new /data/k3s' || return
     runs 1 37
 }
-# The signature is verified before the version, so a refusal for the same version proves that it was accepted.
+# `refused TEXT` checks that the machine answers the upgrade file at $url with TEXT.
 refused() { [[ $(inside node-agent upgrade "$url") == *"$1"* ]] || because "$(inside node-agent upgrade "$url")"; }
 owner_signs() {
     ssh-keygen -q -t ed25519 -N '' -f "$run/id" || return
@@ -135,6 +136,7 @@ owner_signs() {
     refused 'it is not signed' || return
     ssh-keygen -Y sign -n clusteros-upgrade -f "$run/id" "$run/image.upgrade" || return
     cat "$run/image.upgrade.sig" >>"$run/image.upgrade" || return
+    # The signature is verified before the version, so this refusal proves that the signature was accepted.
     refused 'the same as'
 }
 

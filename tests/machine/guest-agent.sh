@@ -12,6 +12,7 @@ agent() {
     from=${RELAY[0]} to=${RELAY[1]} relay=$RELAY_PID
     printf '{"execute":"guest-sync-delimited","arguments":{"id":%d}}\n{"execute":"guest-%s","arguments":{%s}}\n' \
         "$id" "$1" "${3:-}" >&"$to"
+    # Skips everything up to the reply to guest-sync-delimited, which begins with the byte 0xff.
     while [[ $line != *$'\xff{"return":'"$id}" ]] && read -r -t 120 line <&"$from"; do :; done
     [ $# = 1 ] || read -r -t 120 reply <&"$from"
     end_jobs "$relay"

@@ -52,12 +52,14 @@ inside() {
 # `prints_exactly EXPECTED COMMAND...` checks the output of a command on the machine.
 prints_exactly() { [ "$(inside "${@:2}")" = "$1" ] || because "'${*:2}' does not print $1, but: $(inside "${@:2}")"; }
 
+# Replaces the disk by a new copy of the image, and removes the files of the volume.
 fresh() {
     cp --sparse=always "$run/image" "$run/disk.new" || return
     mv "$run/disk.new" "$run/disk" || return
     rm -f "$run"/files/*
 }
 
+# `iso LABEL` makes $run/volume an ISO image of $run/files.
 iso() { rm -f "$run/volume" && genisoimage -quiet -iso-level 3 -J -R -V "$1" -o "$run/volume" "$run/files"; }
 
 fat() {
@@ -136,6 +138,7 @@ changed_volume() {
     [[ $(inside initctl status guest-agent) == *skipped* ]] || because "the agent runs without its port"
 }
 
+# Writes a node.yaml as the user data, with the cluster key and the SSH key $login.
 own_file() { printf '%s\nlogin: {ssh_authorized_keys: [%s]}\n' "$cluster" "$(<"$run/$login.public")" >"$run/files/user-data"; }
 libvirt() {
     login=first

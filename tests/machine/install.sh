@@ -75,6 +75,7 @@ login() {
     within "$generous" shows 'node1 has 42' || because "no shell on the console: $(tail -n 3 "$run/node1/console.log")"
 }
 
+# `refuses_install ARGUMENT...` prints the refusal of `node-agent install`. It fails if the command succeeds.
 refuses_install() {
     local said
     said=$(inside node-agent install "$@" 2>&1) && because "it takes ${1##*/}" && return 1
@@ -114,7 +115,7 @@ install() {
 # Boots from the installed disk, without the stick. node.yaml now puts the address on a VLAN, and selects the interface
 # by its MAC address.
 alone() {
-    local said tagged=$'network:\n  links:\n    52:54:00:99:00:01: {vlan: 20, address: 10.99.20.7/24}'
+    local said vlan_config=$'network:\n  links:\n    52:54:00:99:00:01: {vlan: 20, address: 10.99.20.7/24}'
     appliance stop
     mv "$run/disks/node1.img" "$run/stick" || return
     mv "$run/disks/node1.second" "$run/disks/node1.img" || return
@@ -126,7 +127,7 @@ alone() {
     touch -d tomorrow "$run/node (1).yaml" || return
     mcopy -m -i "$run/disks/node1.img@@513M" "$run/node (1).yaml" :: || return
 
-    APPLIANCE_FIRMWARE=bios APPLIANCE_CONFIG=$tagged appliance 1 || because "the disk does not start" || return
+    APPLIANCE_FIRMWARE=bios APPLIANCE_CONFIG=$vlan_config appliance 1 || because "the disk does not start" || return
     same_node || return
     said=$(inside node-agent status)
     [[ $said == *"node (1).yaml on the partition config is newer than node.yaml"* ]] || because "the other file is not named: $said" || return

@@ -31,6 +31,7 @@ refuses_arguments() {
     ! releases "${@:2}" >result 2>said || because "it accepts ${*:2}" || return
     { grep -qF -e "$1" said && [ ! -s result ]; } || because "it says: $(cat result said)"
 }
+# `rank FILE` prints the number by which two lists of releases are compared.
 rank() { jq -L images 'include "k3s-releases"; rank' "$1"; }
 
 supported_versions() {

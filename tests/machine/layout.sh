@@ -63,5 +63,6 @@ mcopy -i disk@@513M -s '::*' config
 verify_partition disk 2 config
 mdel -i disk@@513M ::node.yaml
 refuses_fault 'has other files: .*node.yaml' verify_partition disk 2 config
+# Damages the backup header of the GPT, which is the last sector.
 overwrite disk $(($(stat -c %s disk) - 512 + 24))
 refuses_fault 'header of the disk is corrupt' verify_gpt disk 'label: gpt'

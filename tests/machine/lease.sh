@@ -205,6 +205,7 @@ rebooted() {
     daemon=
     rm $root/run/cluster-os/network.json || return
     ip -4 address flush dev eth0 || return
+    # `last` is the last host number of the router's range.
     last=250 router 10.99.2
     unit ''
     soon has_address 10.99.2.20/24

@@ -86,6 +86,7 @@ build_released() {
 # `unpack_initramfs FILE DIR` unpacks an image's initramfs, with the archive of microcode in front of it if it has one.
 unpack_initramfs() {
     local blocks=0
+    # 070701 is the magic of an uncompressed cpio archive. cpio prints its size as "N blocks", of 512 bytes each.
     [ "$(head -c 6 "$1" | tr -d '\0')" != 070701 ] || blocks=$(cpio -id -D "$2" <"$1" 2>&1) || return
     tail -c "+$((${blocks%% *} * 512 + 1))" "$1" | zstd -dc | cpio --quiet -id -D "$2"
 }

@@ -11,7 +11,7 @@ set -uo pipefail
 export APPLIANCE_KERNEL=linux-image-amd64 APPLIANCE_FIRMWARE=uefi
 # shellcheck source=tests/machine/machines.sh
 . "$(dirname "${BASH_SOURCE[0]}")/machines.sh"
-# The bad sector is the first backup superblock of the data partition, which only the boot after the install writes.
+# The machine has an SD card, and a disk with the write errors that $run/errors lists.
 export APPLIANCE_QEMU="-device sdhci-pci -drive if=none,id=sd,format=raw,file=$run/card -device sd-card,drive=sd"
 APPLIANCE_QEMU+=" -drive if=virtio,format=raw,werror=report,file=blkdebug:$run/errors:$run/bad"
 
@@ -20,6 +20,7 @@ moved_gpt() {
     truncate -s 2G "$run/card" "$run/bad" || return
     new_disk || return
     install_by_unit /dev/vdb --erase || return
+    # The bad sector is the first backup superblock of the data partition, which only the boot after the install writes.
     printf '[inject-error]\nevent = "write_aio"\niotype = "write"\nerrno = "5"\nsector = "%d"\n' $(((545 + 128) * 2048)) >"$run/errors"
     sfdisk --quiet --relocate gpt-bak-std "$run/disks/node1.img" || return
     dd if=/dev/zero of="$run/disks/node1.img" bs=512 seek=2 count=32 conv=notrunc status=none || return

@@ -53,6 +53,7 @@ start() {
         ln table link; truncate -s 1G sparse; chown 70 table; chmod 600 table
         echo photo >$storage/pvc-2/.hidden; cp table /data/; echo ours >/opt/app/db; echo page >/srv/index; sync" || return
     inventory >"$run/inventory" || return
+    # The inventory has two lines for each of the seven files.
     [ "$(wc -l <"$run/inventory")" = 14 ]
 }
 

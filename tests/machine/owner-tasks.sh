@@ -88,7 +88,7 @@ tries_network() {
 has_route() { [[ $(inside ip route) == *"$1"* ]]; }
 routes() { within "$generous" has_route "$1" || because "there is no route \"$1\": $(inside ip route)"; }
 
-# No change of these is confirmed, so each replaces the one before.
+# These changes stay on trial, so each replaces the one before.
 other_networks() {
     own_file 1 >"$run/former" || return
     read_guide network-and-disks 'Other networks' || return
@@ -142,7 +142,7 @@ signs_settings_at_home() {
     awaits 2 'open ports: 22, 80, 8443' 'node-agent status'
 }
 
-# Runs the reset, and fails only if the machine refuses because a change is still on trial.
+# Runs the reset, and stores its output in $said. It fails only if the machine refuses because a change is on trial.
 is_not_on_trial() { said=$(output_of 2 node-agent reset --yes "$@" </dev/null) || [[ $said != *'is on trial'* ]]; }
 
 # `resets OPTION...` resets machine 2, and logs in again. The machine refuses while it still tries the last cluster.yaml.

@@ -44,6 +44,7 @@ grep -q /rust-lang/rust/tree/1 doc/clusteros/sources || fail "the source of Rust
 grep -qE '^(libc6-dev|# unknown: .* glibc )' "$made.packages" || fail "the list is silent about the glibc of our programs"
 
 outdated() { APPLIANCE_OFFLINE=yes "$repo/images/appliance/outdated" "$@" 2>&1 || echo "exit $?"; }
+# Gives `outdated` the image's list, with older versions of libc6 and of the kernel.
 said=$(sed -E 's/^(libc6\t)[^\t]*/\12.41-1/; s/^linux-image-[^-]*(-[^\t]*\t)[^\t]*/linux-image-6.12.1+deb13\16.12.1-1/' "$made.packages" | outdated -)
 [[ $said == *'libc6 2.41-1 -> 2.41-'*'amd64 6.12.1-1 -> 6.12.'*'exit 1' && $said != *pci.ids* ]] || fail "outdated says: $said"
 said=$(outdated "$made.cdx.json")

@@ -96,5 +96,6 @@ choose_the_stick_once() {
     gets_to_show "$1" 'Shell> ' || return
     printf 'bcfg boot dump\r' >"$run/keys$1" || return
     number=$(within "$generous" stick_entry "$1") || because "the firmware does not list the stick: $(tail -n 30 "$run/screen$1")" || return
+    # BootNext is little-endian, so the two bytes of the number are swapped.
     printf 'setvar BootNext -nv -bs -rt =%s\rreset\r' "${number:2}${number:0:2}" >"$run/keys$1"
 }

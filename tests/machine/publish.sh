@@ -27,6 +27,7 @@ said() { has "$(<"$run/said")" "$@"; }
 state() { find "$channel" -mindepth 1 -printf '%P %s %T@\n' | sort; }
 is_as_before() { state | diff "$run/state" -; }
 # `publishes NUMBER REASON` checks that the channel lists that release, whole, with a higher version than before.
+# It sets $version and $file to those of the release, and saves the channel's state for `is_as_before`.
 publishes() {
     local before=${version:-0}
     publish || true
@@ -88,6 +89,7 @@ first_release() {
     publishes 1 'this is the first release' || return
     # Debian may publish a fix during this test.
     export APPLIANCE_OFFLINE=yes
+    # An upgrade file has five lines of manifest, one with their signature, and then the image.
     head -n 5 "$channel/$file" >"$run/manifest" || return
     sed -n '6{s/^signature //p;q}' "$channel/$file" | base64 -d >"$run/signature" || return
     openssl pkeyutl -verify -rawin -pubin -inkey "$channel/r1-upgrade.pub" -in "$run/manifest" -sigfile "$run/signature" || return
@@ -201,21 +203,21 @@ image_trusts() {
 }
 # The empty commits raise the version. In tests/machine/signing-keys.sh, a machine installs such images.
 changes_the_key() {
-    local old=$APPLIANCE_KEY new=$run/next.pem next
+    local old=$APPLIANCE_KEY new=$run/next.pem number
     openssl genpkey -algorithm ed25519 -out "$new" || return
-    next=$(sed -n 's/.* r\([0-9]*\)-.*/\1/p' "$channel/channel.txt") || return
+    number=$(sed -n 's/.* r\([0-9]*\)-.*/\1/p' "$channel/channel.txt") || return
 
     commit Both --allow-empty || return
-    APPLIANCE_NEXT_KEY=$new publishes $((++next)) 'the keys have changed' || return
-    image_trusts "$next" "$old" "$new" || return
+    APPLIANCE_NEXT_KEY=$new publishes $((++number)) 'the keys have changed' || return
+    image_trusts "$number" "$old" "$new" || return
     # A weekly job goes on with both keys until every machine has them.
     APPLIANCE_NEXT_KEY=$new publish || return
     said 'nothing has changed' || return
     is_as_before || return
 
     commit New --allow-empty || return
-    APPLIANCE_KEY=$new publishes $((++next)) 'the keys have changed' || return
-    image_trusts "$next" "$new" || return
+    APPLIANCE_KEY=$new publishes $((++number)) 'the keys have changed' || return
+    image_trusts "$number" "$new" || return
     ! publish || return
     said 'APPLIANCE_KEY is another key' || return
     is_as_before

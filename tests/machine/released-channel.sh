@@ -22,7 +22,8 @@ by_ssh() {
         -o ConnectTimeout=60 -o ServerAliveInterval=20 "root@10.99.0.$2" "${@:3}" 2>&1)
 }
 by_new_key() { by_ssh b "$@" </dev/null; }
-# `prints K TEXT COMMAND...` pauses after a miss, because each command is expensive on an emulated machine.
+# `prints K TEXT COMMAND...` succeeds if COMMAND on machine K prints TEXT. Otherwise it pauses before it fails, because
+# each command is expensive on an emulated machine.
 prints() { [[ $(by_new_key "$1" "${@:3}") == *"$2"* ]] || ! sleep 5; }
 # The wait ends before the next survey of an idle cluster, and before a turn times out.
 awaits() { within 1200 prints "$@" || because "node$1 does not say \"$2\": $(by_new_key "$1" "${@:3}")"; }
@@ -118,14 +119,14 @@ nothing_is_lost() {
         has_its_firewall "$k" || return
     done
 }
-# `is_refused BUILD` checks that neither machine wants that release.
+# `is_refused BUILD` checks that neither machine wants that release. The variable named BUILD has its version.
 is_refused() {
-    local read='node-agent upgrade --channel && node-agent status' refusal="${!1} is barred, because a machine has left it"
+    local read_channel='node-agent upgrade --channel && node-agent status' refusal="${!1} is barred, because a machine has left it"
     [[ $release != 0.[23].0 ]] || refusal='nothing to install'
 
     publish "$1" || return
-    awaits 1 "${!1} is blocked, because a machine has left it" "$read" || return
-    awaits 2 "$refusal" "$read" || return
+    awaits 1 "${!1} is blocked, because a machine has left it" "$read_channel" || return
+    awaits 2 "$refusal" "$read_channel" || return
     runs 1 "$new" || return
     runs 2 "$old"
 }

@@ -30,6 +30,7 @@ images() {
 
 # The node's id and keys, which every version stores alike.
 identity() { inside sha256sum /var/lib/cluster-os/{identity.json,keyring}; }
+# Compares the node's identity with the one that the first call has saved.
 is_same() {
     identity >"$run/after" || return
     inside node-agent info | grep '^node id' >>"$run/after" || return
@@ -67,6 +68,7 @@ boots() {
         because "the status lacks \"$3\": $(inside node-agent status)" || return
     is_same
 }
+# `rollback RUNNING FAILED CAUSE` prints the text that the status has after a rollback from FAILED to RUNNING.
 rollback() { echo "$1 again, because $2 did not become good in three tries: $3"; }
 keeps() {
     # The short trial was for the unhealthy image.

@@ -75,6 +75,7 @@ menu() {
     APPLIANCE_CONFIG=$login appliance 1 || return
     runs "$new"
 }
+# An image of 0.1.0 does not know the key kernel_arguments, which node.yaml has at this point.
 refuses_later_key() { has "$(inside node-agent rollback)" "$old refuses node.yaml" kernel_arguments; }
 # `in_units COMMAND` changes units.d of the partition config.
 in_units() { inside sh -c "mount -t vfat /dev/config /media && (cd /media/units.d && $1) && umount /media && initctl reload"; }

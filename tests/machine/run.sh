@@ -41,7 +41,7 @@ trap clean EXIT
 # status, or 124 after SECONDS.
 guest() {
     local dir=$run/node$1 mark=done.$RANDOM.$RANDOM line end=$((SECONDS + $2))
-    local ours='' part=''
+    local has_begun='' part=''
     [ -p "$dir/shell.in" ] && [ -p "$dir/shell.out" ] || return 124
     exec 3<>"$dir/shell.in" 4<>"$dir/shell.out"
     printf 'echo begin.%s""; ( %s\n) 2>&1; echo %s""=$?\n' "$mark" "$3" "$mark" >&3
@@ -57,8 +57,8 @@ guest() {
             return "${line##*"$mark"=}"
         fi
         # Lines before the begin marker are late output of an earlier command that timed out.
-        [ -z "$ours" ] || printf '%s\n' "$line"
-        [[ $line != *"begin.$mark" ]] || ours=yes
+        [ -z "$has_begun" ] || printf '%s\n' "$line"
+        [[ $line != *"begin.$mark" ]] || has_begun=yes
     done
     exec 3>&- 4>&-
     return 124

@@ -15,6 +15,7 @@ by_ssh() {
     (SSH_AUTH_SOCK=$run/agent as_router timeout 300 ssh -A -F none -i "$run/$1" -o IdentitiesOnly=yes -o BatchMode=yes \
         -o UserKnownHostsFile=/dev/null -o StrictHostKeyChecking=no -o LogLevel=error "root@10.99.0.$2" "${@:3}" 2>&1)
 }
+# `opens KEY K` succeeds if KEY can log in to machine K.
 opens() { by_ssh "$1" "$2" true </dev/null; }
 is_denied() { [[ $(opens "$1" "$2") == *'Permission denied'* ]]; }
 # `yaml KEY...` prints a section login with these keys.

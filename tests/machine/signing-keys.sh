@@ -36,6 +36,7 @@ runs() {
 
 # `says_of FILE TEXT` checks why the machine refuses that file. It verifies the signature before the version.
 says_of() { ln -f "$1" "$web/tried.upgrade" && has "$(inside node-agent upgrade "${url%/*}/tried.upgrade")" "$2"; }
+# A refusal for the same version shows that the signature was accepted.
 trusts() { says_of "$1" 'the same as'; }
 distrusts() { says_of "$1" 'signature is not of'; }
 

@@ -106,6 +106,7 @@ start_router() {
 # `switch_on K [stick [ARGUMENT...]]` powers PC K on. The arguments go to QEMU.
 switch_on() {
     local stick=() first=,bootindex=1 second=,bootindex=2
+    # PC 2 has a UEFI, whose boot order a bootindex would replace.
     [ "$1" != 2 ] || first='' second=''
     [ $# = 1 ] || stick=(-drive "if=none,id=stick,format=raw,file=$run/stick$1" -device "usb-storage,drive=stick,removable=on$first")
     power_pc "$1" -drive "if=none,id=disk,format=raw,file=$run/disk$1" -device "${controllers[$1]},drive=disk$second" "${stick[@]}" "${@:3}"

@@ -6,6 +6,7 @@ set_server_ahead() { ln -sfn "$1" "$run/ahead"; }
 # A machine reads its channel once an hour by the wall clock, which follows the time server.
 pass_an_hour() { set_server_ahead $(($(readlink "$run/ahead") + 3600)); }
 # Replaces this shell with an NTP server on the machines' router.
+# A reply has version 4 and stratum 1. Its times count from 1900, with 32 bits each for seconds and their fraction.
 serve_time() {
     as_router python3 -c '
 import os, socket, sys, time

@@ -66,7 +66,7 @@ fn a_stick_that_has_written_to_one_disk_finishes_that_and_erases_no_other() {
 }
 
 #[test]
-fn the_simulation_finds_an_erase_that_stays() {
+fn the_simulation_finds_an_erase_setting_that_is_not_used_up() {
     let fault = Fault::Skip(|action| matches!(action, Action::UseUpErase(_)));
     assert_eq!(check_only_one_disk_is_erased(&windows(7), &fault), Err("the second disk is overwritten".to_owned()));
 }

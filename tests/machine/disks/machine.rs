@@ -155,8 +155,8 @@ impl Machine {
                 facts.disks = self.media.iter().map(|(disk, medium)| medium.probe(disk)).collect();
             }
             let files = self.mounted.map(|disk| self.media[disk].files.clone()).unwrap_or_default();
-            let marker = |marker: Marker| Some((marker, files.get(marker.file_name())?.clone()));
-            facts.markers = Marker::ALL.into_iter().filter_map(marker).collect();
+            let with_text = |marker: Marker| Some((marker, files.get(marker.file_name())?.clone()));
+            facts.markers = Marker::ALL.into_iter().filter_map(with_text).collect();
             facts.has_state = files.len() > facts.markers.len();
             let actions = match next(&facts, result.map_err(base::Error::from)) {
                 Step::Perform(actions) => actions,
@@ -214,7 +214,9 @@ impl Machine {
             Action::Check(device) => drop(self.file_system(device)?),
             Action::Mount(device) | Action::MountReadOnly(device) => {
                 // Only one partition can be mounted at a time.
-                self.mounted.map_or(Ok(()), |_| Err("busy"))?;
+                if self.mounted.is_some() {
+                    return Err("busy".to_owned());
+                }
                 self.mounted = Some(self.file_system(device)?);
             }
             Action::Resize(device) => {
@@ -224,7 +226,9 @@ impl Machine {
             Action::Unmount | Action::Sync => {
                 let disk = self.mounted.ok_or("not mounted")?;
                 self.flush(|other| other == disk);
-                self.mounted.take_if(|_| *action == Action::Unmount);
+                if *action == Action::Unmount {
+                    self.mounted = None;
+                }
             }
             Action::CopyNodeToMemory => self.identity = self.files().get(IDENTITY).cloned(),
             Action::CopyData(device) => {
@@ -266,9 +270,13 @@ impl Machine {
 
     /// Updates the data partition that the kernel knows on `disk`. The kernel reads only the primary GPT.
     fn read_partitions(&mut self, disk: &'static str) {
-        let table = self.media[disk].probe(disk).gpt.filter(|(_, copy)| *copy == Copy::Primary);
+        let gpt = self.media[disk].probe(disk).gpt;
         self.partitions.remove(disk);
-        self.partitions.extend(table.and_then(|(table, _)| Some((disk, table.get(DATA)?.clone()))));
+        if let Some((table, Copy::Primary)) = gpt
+            && let Some(data) = table.get(DATA)
+        {
+            self.partitions.insert(disk, data.clone());
+        }
     }
 
     /// The disk and the size of a data partition.
@@ -319,7 +327,8 @@ impl Machine {
         for subset in 0..1_u32 << (self.pending.len() - grouped) {
             let mut media = self.durable.clone();
             for (index, (disk, write)) in self.pending.iter().enumerate() {
-                if subset >> index.saturating_sub(grouped) & 1 == 1 {
+                let bit = 1_u32 << index.saturating_sub(grouped);
+                if subset & bit != 0 {
                     media.get_mut(disk).expect("a disk").apply(write);
                 }
             }

@@ -52,7 +52,7 @@ fn ensure(holds: bool, what: impl FnOnce() -> String) -> Result<(), String> {
 /// data fills the disk, and keep any identity that was on the disk. Returns the number of states.
 fn survives_two_cuts(media: Media, fault: &Fault) -> Result<usize, String> {
     let boot = |machine: &mut Machine| drop(machine.boot(STICK));
-    let has_entries = media[STICK].esp_for_grub().is_some();
+    let grub_finds_esp = media[STICK].esp_for_grub().is_some();
     let mut states = cuts(media, 2, fault, boot);
     for state in states.clone() {
         states.extend(cuts(state, 3, fault, boot));
@@ -61,7 +61,7 @@ fn survives_two_cuts(media: Media, fault: &Fault) -> Result<usize, String> {
     // Every state is booted with UEFI. A BIOS behaves differently only while the primary GPT is invalid, so only those
     // states are also booted with a BIOS.
     let is_torn = |stick: &Medium| !matches!(stick.probe(STICK).gpt, Some((_, Copy::Primary)));
-    let under_bios = states.iter().filter(|state| has_entries && is_torn(&state[STICK]));
+    let under_bios = states.iter().filter(|state| grub_finds_esp && is_torn(&state[STICK]));
     for (state, has_bios) in states.iter().map(|state| (state, false)).chain(under_bios.map(|state| (state, true))) {
         let before = state[STICK].files.get(IDENTITY);
         let mut machine = Machine::new(state.clone(), 4);
@@ -142,9 +142,9 @@ fn the_data_leaves_a_partition_of_the_owner_alone() {
 #[test]
 fn unusable_data_is_never_formatted_and_ends_a_trial_boot() {
     let (stick, _) = used_stick(1);
-    let damaged = Medium::clone(&stick);
-    let mut damaged: Media = [(STICK, damaged)].into();
-    damaged.entry(STICK).and_modify(|medium| medium.superblock = None);
+    let mut without_superblock = stick.clone();
+    without_superblock.superblock = None;
+    let damaged: Media = [(STICK, without_superblock)].into();
     let twins: Media = [(STICK, stick.clone()), (DISK, stick)].into();
 
     for (media, cause) in
@@ -221,7 +221,7 @@ fn an_install_over_another_node_survives_every_power_cut() {
 }
 
 #[test]
-fn a_disk_without_grub_is_installed_without_the_partition_that_has_its_number() {
+fn an_install_does_not_copy_a_foreign_partition_in_the_slot_of_the_bios_partition() {
     let (mut stick, identity) = used_stick(1);
     let mut table = stick.probe(STICK).table().expect("a table").clone();
     table.partitions.entry(BIOS).and_modify(|partition| partition.kind = Guid(9));
@@ -276,7 +276,8 @@ fn no_failed_action_of_an_install_loses_the_node() {
 
         // The run has ended before the planted failure, so every action has failed once.
         if machine.actions <= index {
-            return assert!(index > 30, "only {index} actions");
+            assert!(index > 30, "only {index} actions");
+            return;
         }
         assert_eq!(has_one_node(&machine.media, &identity, None), Ok(()), "action {index}");
         assert_eq!(
@@ -373,7 +374,7 @@ fn an_old_copy_of_the_stick_does_not_format_the_installed_disk() {
 }
 
 #[test]
-fn another_stick_is_told_from_a_foreign_disk() {
+fn the_partition_table_distinguishes_a_clusteros_stick_from_a_foreign_disk() {
     let table = |stick: &Medium| stick.probe(STICK).table().expect("a table").clone();
     assert_eq!(table(&new_stick()[STICK]).own_contents(), Some("ClusterOS, never booted"));
     let mut used = table(&used_stick(1).0);

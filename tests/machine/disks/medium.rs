@@ -102,11 +102,16 @@ impl Medium {
         let mut new = old.clone();
         new[(offset - start) as usize..][..bytes.len()].copy_from_slice(bytes);
 
-        let sectors = (start / 512..).zip(new.chunks(512).zip(old.chunks(512)));
-        let changed =
-            sectors.filter(|(_, (new, old))| new != old).map(|(sector, (new, _))| Write::Sector(sector, new.to_vec()));
-        let wiped = (start..start + length).contains(&DATA_OFFSET).then_some(Write::Superblock(None));
-        changed.chain(wiped).collect()
+        let mut writes = Vec::new();
+        for (sector, (after, before)) in (start / 512..).zip(new.chunks(512).zip(old.chunks(512))) {
+            if after != before {
+                writes.push(Write::Sector(sector, after.to_vec()));
+            }
+        }
+        if (start..start + length).contains(&DATA_OFFSET) {
+            writes.push(Write::Superblock(None));
+        }
+        writes
     }
 
     pub fn apply(&mut self, write: &Write) {
@@ -123,8 +128,9 @@ impl Medium {
             Write::Create(name) => drop(self.files.insert(name, String::new())),
             Write::Content(name, text) => drop(self.files.entry(name).and_modify(|old| *old = text)),
             Write::Rename(from, to) => {
-                let moved = self.files.remove(&from);
-                self.files.extend(moved.map(|text| (to, text)));
+                if let Some(text) = self.files.remove(&from) {
+                    self.files.insert(to, text);
+                }
             }
             Write::Delete(name) => self.freed.extend(self.files.remove(&name)),
         }

@@ -36,7 +36,10 @@ fn survives_cuts(fault: &Fault) -> Result<usize, String> {
         assert_eq!(machine.reset("new"), Ok(()));
         after_command = machine.media.clone();
     };
-    cuts(media, 2, fault, command).iter().try_for_each(|state| is_reset(state, &old).map(drop))?;
+    // A cut during the command may leave the old node or the new one, but no mixture.
+    for state in cuts(media, 2, fault, command) {
+        is_reset(&state, &old)?;
+    }
 
     let boot = |machine: &mut Machine| drop(machine.boot(STICK));
     let mut states = cuts(after_command, 3, fault, boot);
@@ -79,7 +82,8 @@ fn no_failed_action_leaves_half_a_reset_or_drops_it_silently() {
         assert_eq!(is_reset(&machine.media, &old), Ok(!is_cancelled), "action {index}");
         // The boot has ended before the planted failure, so every action has failed once.
         if machine.actions <= index {
-            return assert!(index > 15, "only {index} actions");
+            assert!(index > 15, "only {index} actions");
+            return;
         }
     }
 }

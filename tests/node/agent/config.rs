@@ -83,7 +83,7 @@ fn a_section_with_a_syntax_error_neither_stops_the_node_nor_is_lost() {
 }
 
 #[test]
-fn a_key_of_a_later_version_stops_only_the_check_and_is_not_lost() {
+fn an_unknown_key_fails_the_check_but_init_succeeds_and_keeps_it() {
     let node = Node::new("config-later");
     let text = format!("cluster: {{auth_key: {KEY}}}\ntelemetry: true\n");
     node.write(YAML, &text);
@@ -102,19 +102,19 @@ fn a_purge_of_the_package_deletes_only_the_lines_of_the_mesh() {
     // The script deletes no file, and edits the test's own etc/hosts.
     let script = format!("rm() {{ :; }}; rmdir() {{ :; }}\n{}", script.replace("/etc/hosts", "etc/hosts"));
 
-    let first = "10.0.0.9\tmine.mesh\n";
-    let own = "192.168.1.5 nas\n";
+    let line_before = "10.0.0.9\tmine.mesh\n";
+    let line_after = "192.168.1.5 nas\n";
     let lines = hosts::lines([("pc-1", [10, 42, 0, 1].into())]);
     let with_block = |file: &str| String::from_utf8(hosts::with_block(file.as_bytes(), &lines).unwrap()).unwrap();
     // The owner has deleted the end marker of the mesh's block.
-    let unended = with_block(first).replace("# end of the mesh\n", own);
+    let unended = with_block(line_before).replace("# end of the mesh\n", line_after);
 
-    for file in [with_block(first) + own, with_block(&unended), unended] {
+    for file in [with_block(line_before) + line_after, with_block(&unended), unended] {
         node.write("etc/hosts", &file);
         let purge =
             std::process::Command::new("sh").args(["-c", &script, "postrm", "purge"]).current_dir(&node.0).status();
         assert!(purge.unwrap().success());
-        assert_eq!(node.text("etc/hosts"), format!("{first}{own}"));
+        assert_eq!(node.text("etc/hosts"), format!("{line_before}{line_after}"));
     }
 }
 

@@ -93,7 +93,7 @@ fn a_damaged_join_key_is_refused_and_not_shown() {
 }
 
 #[test]
-fn what_the_variables_lack_is_said() {
+fn invite_env_warns_of_keys_that_no_variable_sets() {
     let node = Node::new("invite-lacks");
     node.write(YAML, "firewall: {allow: [22]}\nk3s: {server: {disable: [traefik]}}\n");
     assert_eq!(node.init(&[("NODE_K3S_ENABLED", "true")]).code, Some(0));

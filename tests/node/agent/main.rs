@@ -105,6 +105,7 @@ fn a_second_init_changes_nothing() {
     }
 
     let before = [IDENTITY, YAML, SERF, ADDRESS].map(|path| node.text(path));
+    let [_, _, serf_before, _] = &before;
     let written = [IDENTITY, YAML, ADDRESS].map(|path| fs::metadata(node.path(path)).unwrap().modified().unwrap());
 
     let second = node.init(&[("NODE_JOIN", "10.0.0.2,node3:7946")]);
@@ -115,16 +116,16 @@ fn a_second_init_changes_nothing() {
         written
     );
     assert!(!second.err.contains("made"), "{}", second.err);
-    assert!(before[2].contains("\"10.0.0.2\",\n    \"node3:7946\""));
+    assert!(serf_before.contains("\"10.0.0.2\",\n    \"node3:7946\""));
 
     // Without the environment, the stored configuration is used.
     let third = node.run(&["init"], &[]);
-    // `before[2]` is the configuration of gossip.
-    assert_eq!((third.code, node.text(SERF) == before[2]), (Some(0), true), "{}", third.err);
+    assert_eq!(third.code, Some(0), "{}", third.err);
+    assert_eq!(&node.text(SERF), serf_before, "{}", third.err);
 }
 
 #[test]
-fn the_environment_wins_and_that_is_said() {
+fn a_variable_overrides_node_yaml_and_init_logs_the_change() {
     let node = Node::new("environment");
     node.init(&[]);
     let generation = |node: &Node| -> u64 {
@@ -145,7 +146,7 @@ fn the_environment_wins_and_that_is_said() {
 }
 
 #[test]
-fn what_is_missing_or_wrong_is_said_with_what_to_do() {
+fn a_missing_or_invalid_setting_fails_init_with_a_remedy() {
     let node = Node::new("missing");
     let result = node.run(&["init"], &[("NODE_NAME", "node1")]);
     let expected = format!(
@@ -213,7 +214,7 @@ fn a_damaged_identity_is_never_replaced() {
 }
 
 #[test]
-fn an_identity_that_others_could_read_is_closed() {
+fn a_world_readable_identity_gets_mode_0600() {
     let node = Node::new("open");
     node.init(&[]);
     fs::set_permissions(node.path(IDENTITY), fs::Permissions::from_mode(0o644)).unwrap();
@@ -230,7 +231,7 @@ fn an_identity_that_others_could_read_is_closed() {
 }
 
 #[test]
-fn a_key_in_the_configuration_that_others_could_read_is_closed() {
+fn a_world_readable_node_yaml_with_a_key_gets_mode_0600() {
     let node = Node::new("open-key");
     node.write(YAML, "discovery:\n  node_name: node1\n  advertise: 10.0.0.1\n");
     let key = format!("cluster:\n  auth_key: {KEY}\n");
@@ -282,7 +283,7 @@ fn info_prints_the_identity_and_no_secret() {
 }
 
 #[test]
-fn the_keyring_is_made_once_and_counts_from_then_on() {
+fn the_keyring_is_created_once_and_then_overrides_the_configured_key() {
     let node = Node::new("keyring");
     let result = node.init(&[]);
     assert!(
@@ -323,7 +324,7 @@ fn the_keyring_is_made_once_and_counts_from_then_on() {
 }
 
 #[test]
-fn a_node_that_starts_over_is_not_settled_unless_it_has_an_etcd() {
+fn a_new_cluster_key_clears_the_settled_flag_unless_the_node_has_etcd_data() {
     let node = Node::new("settles-again");
     let state = || serde_json::from_str::<serde_json::Value>(&node.text(ADDRESS)).unwrap();
     let stays_settled = |key: &str| {
@@ -362,8 +363,8 @@ fn another_configured_key_makes_the_keyring_anew_and_damage_does_not() {
 
     // A newly configured key also replaces a keyring that gossip has changed. This locks out anyone who has stolen the
     // old key.
-    // Any 42 characters and `A=` are the base64 of a 32-byte key.
-    node.write(KEYRING, &format!("[\"{}A=\"]", "C".repeat(42)));
+    let key_of = |letter: &str| format!("{}A=", letter.repeat(42)); // 32 bytes in base64
+    node.write(KEYRING, &format!("[\"{}\"]", key_of("C")));
     assert_eq!(node.init(&[]).code, Some(0));
     assert_eq!(node.text(KEYRING), format!("[\n  \"{KEY}\"\n]"));
     assert_eq!(node.init(&[("CLUSTER_AUTH_KEY", new)]).code, Some(0));
@@ -378,7 +379,7 @@ fn another_configured_key_makes_the_keyring_anew_and_damage_does_not() {
     }
 
     // The keyring is also kept if the configured key is listed beyond the maximum number of keys in use.
-    let four_other_keys = (1..=4).map(|at| format!("{}A=", char::from(b'A' + at).to_string().repeat(42)));
+    let four_other_keys = ["B", "C", "D", "E"].into_iter().map(key_of);
     let five = four_other_keys.chain([KEY.to_owned()]).map(|key| format!("\"{key}\"")).collect::<Vec<_>>().join(", ");
     node.write(KEYRING, &format!("[{five}]"));
     let result = node.init(&[("CLUSTER_AUTH_KEY", KEY)]);

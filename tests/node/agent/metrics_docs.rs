@@ -37,8 +37,11 @@ fn section(program: &str, output: &str) -> String {
     let mut text = format!("\n## {program} metrics\n\n| metric | type | labels | meaning |\n|---|---|---|---|\n");
     for family in output.split("# HELP ").skip(1) {
         // Each metric has a HELP line, a TYPE line, and at least one sample.
-        let [help, kind, sample, ..] = family.lines().collect::<Vec<_>>()[..] else { panic!("no sample: {family}") };
-        let ((name, help), (_, kind)) = help.split_once(' ').zip(kind.rsplit_once(' ')).expect("a help and a type");
+        let [help_line, type_line, sample, ..] = family.lines().collect::<Vec<_>>()[..] else {
+            panic!("no sample: {family}")
+        };
+        let (name, help) = help_line.split_once(' ').expect("a help and a type");
+        let (_, kind) = type_line.rsplit_once(' ').expect("a help and a type");
         let labels = sample.split(['{', ',']).filter_map(|label| Some(format!("`{}`", label.split_once('=')?.0)));
         let help = help.replace(" '", " `").replace("' ", "` ");
         text += &format!("| `{name}` | {kind} | {} | {help} |\n", labels.collect::<Vec<_>>().join(", "));

@@ -10,7 +10,7 @@ pub fn rows<'a>(page: &'a str, title: &str, optional: &str) -> Vec<Vec<&'a str>>
     for table in page.split("\n\n").filter(|block| block.starts_with(&format!("| {title} |"))) {
         let titles = cells(table.lines().next().expect("a line"));
         for row in table.lines().skip(2).map(cells) {
-            let is_filled = titles.iter().zip(&row).all(|(title, cell)| *title == optional || !cell.is_empty());
+            let is_filled = titles.iter().zip(&row).all(|(column, cell)| *column == optional || !cell.is_empty());
             assert_eq!(row.len(), titles.len(), "a cell is missing: {row:?}");
             assert!(is_filled, "a cell is missing: {row:?}");
             assert!(rows.iter().all(|earlier| earlier[0] != row[0]), "{} has two rows", row[0]);

@@ -49,6 +49,11 @@ fn variants(source: &'static str, name: &str) -> BTreeSet<&'static str> {
     named.filter_map(|line| line.split(|c: char| !c.is_ascii_alphanumeric()).next()).collect()
 }
 
+/// Whether a cell of the table describes `message`. The cell has `...` in place of the variable parts.
+fn describes(cell: &str, message: &str) -> bool {
+    cell.split("...").all(|part| message.contains(part))
+}
+
 #[test]
 fn the_docs_have_every_refusal() {
     let refusals = variants(include_str!("../../../src/cluster-node/cluster/member.rs"), "Refusal");
@@ -66,16 +71,11 @@ fn the_docs_have_every_refusal() {
         assert!(row.iter().all(|cell| !cell.is_empty()), "{row:?}");
     }
     for (name, refusal) in all() {
-        let result = refusal.to_string();
-        // The table has `...` in place of the variable parts of a message.
-        let matches_message = |row: &&Vec<&str>| row[0].split("...").all(|part| result.contains(part));
-        assert_eq!(cells.iter().filter(matches_message).count(), 1, "{name}: {result}");
+        let message = refusal.to_string();
+        assert_eq!(cells.iter().filter(|row| describes(row[0], &message)).count(), 1, "{name}: {message}");
     }
     for row in &cells {
-        let matches_message = |(_, refusal): &(&str, Refusal)| {
-            let result = refusal.to_string();
-            row[0].split("...").all(|part| result.contains(part))
-        };
-        assert!(all().iter().any(matches_message), "nothing says {:?}", row[0]);
+        let is_printed = all().iter().any(|(_, refusal)| describes(row[0], &refusal.to_string()));
+        assert!(is_printed, "nothing says {:?}", row[0]);
     }
 }

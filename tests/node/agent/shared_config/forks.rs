@@ -20,7 +20,7 @@ fn an_obsolete_version_gives_its_keys_no_power() {
     let stolen = (0..3).fold(next(&fork, 'A', "AX"), |chain, _| next(&chain, 'X', "X"));
     let office = signed(&Chain::default(), 'B', &file("BZ", ""), |it| it.cluster = "office".to_owned());
     let foreign = next(&office, 'Z', "Z");
-    let mut outcomes = Vec::new();
+    let mut harmful = Vec::new();
 
     // The columns: the case, the history of the machine, and the chain that it is offered.
     for (what, mut history, chain) in [
@@ -36,10 +36,12 @@ fn an_obsolete_version_gives_its_keys_no_power() {
             Err(Refusal::Concurrent { removed, .. }) => removed.is_empty(),
             result => matches!(result, Err(Refusal::Untrusted { .. })),
         };
-        outcomes.extend((!is_harmless).then_some(what));
+        if !is_harmless {
+            harmful.push(what);
+        }
     }
 
-    assert!(outcomes.is_empty(), "{outcomes:?}");
+    assert!(harmful.is_empty(), "{harmful:?}");
 }
 
 #[test]

@@ -54,7 +54,7 @@ fn allowing(content: &[u8], ports: &Value) -> Vec<u8> {
 }
 
 #[test]
-fn the_firewall_of_the_image_follows_and_opens_only_on_request() {
+fn the_default_firewall_follows_cluster_yaml_and_opens_only_on_request() {
     let mut own = image();
     // The columns: the settings of cluster.yaml, and the firewall that node.yaml then has. Each row starts from the
     // result of the row before.
@@ -78,7 +78,7 @@ fn the_firewall_of_the_image_follows_and_opens_only_on_request() {
 }
 
 #[test]
-fn a_shared_firewall_without_a_list_closes_no_port_of_a_machine_without_one() {
+fn no_port_is_closed_if_neither_file_has_an_allow_list() {
     for shared in ["firewall: true", "firewall: {allow: ''}"] {
         let own = stored(&node_yaml("A", ""), shared);
         for content in [stored(&own, ""), own] {
@@ -119,7 +119,10 @@ fn an_edited_value_overrides_until_it_is_deleted() {
 
     for (start, ports) in [(image(), json!([22, 80])), (following.clone(), json!([22])), (following, json!([22, 25]))] {
         // The owner edits the list in node.yaml, and then cluster.yaml changes four times.
-        let own = [WEB, "", "firewall: false", OTHER].iter().fold(allowing(&start, &ports), |own, it| stored(&own, it));
+        let mut own = allowing(&start, &ports);
+        for shared in [WEB, "", "firewall: false", OTHER] {
+            own = stored(&own, shared);
+        }
         assert_eq!((at(&own, "/firewall/allow"), source(&own).as_str()), (ports, "node.yaml"));
         assert_eq!(at(&stored(&allowing(&own, &Value::Null), OTHER), "/firewall/allow"), json!([22, 443]));
     }
@@ -150,7 +153,7 @@ fn an_invited_machine_follows_later_changes() {
     assert_eq!(settings(&stored(&own, "")), json!([[22], {"cluster-domain": "home"}, null, null]));
 
     let chosen = stored(&node_yaml("A", &roles(&binary("own"))), &roles(&new_binary));
-    assert_eq!(at(&chosen, keys[3]), binary("own"));
+    assert_eq!(at(&chosen, "/roles/capabilities/k3s_binary"), binary("own"));
 }
 
 #[test]
@@ -177,7 +180,7 @@ fn an_invitation_names_the_newest_version() {
 }
 
 #[test]
-fn a_reset_turns_no_inherited_value_into_a_choice() {
+fn inherited_values_still_follow_cluster_yaml_after_a_reset() {
     let own = stored(&image(), WEB);
     let left = reset::leaving(&own).expect("a file").into_bytes();
     assert_eq!(at(&left, "/firewall/allow"), json!([22, 80]));

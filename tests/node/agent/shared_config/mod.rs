@@ -128,6 +128,7 @@ fn a_machine_catches_up_beyond_the_start_of_the_chain_and_in_another_cluster() {
     assert_eq!(history.accept(office('B', "BC"), &cluster("office"), &node_yaml("A", "")), Ok(()));
 }
 
+/// node.yaml overrides cluster.yaml except for the SSH keys.
 #[test]
 fn node_yaml_overrides_all_but_the_keys() {
     let layer =

@@ -179,14 +179,14 @@ fn a_trial_without_a_verdict_is_repeated_by_the_same_machine() {
 
     let mut second = Machine { answer: Some(first.follower.report().clone()), ..Machine::new() };
     assert!(!second.begins_trial_within(1800));
-    second.answer.iter_mut().for_each(|report| report.phase = Phase::Idle);
+    second.answer.as_mut().expect("a report").phase = Phase::Idle;
     assert!(second.begins_trial_within(60));
 }
 
 #[test]
 fn a_lost_poll_does_not_hide_the_verdict_of_a_peer() {
     let mut machine = Machine::new();
-    machine.answer.iter_mut().for_each(|report| report.phase = Phase::Busy);
+    machine.answer.as_mut().expect("a report").phase = Phase::Busy;
     assert!(!machine.begins_trial_within(60));
 
     machine.answer = None;
@@ -309,7 +309,7 @@ fn the_trial_of_a_node_yaml_goes_on_after_a_reboot() {
 }
 
 #[test]
-fn a_second_edit_in_the_trial_of_a_node_yaml_keeps_the_way_back_unless_it_changes_a_login() {
+fn a_failed_trial_also_rolls_back_a_second_edit_unless_it_changes_a_login() {
     let former = node_yaml("A", "");
     let with_key = node_yaml("AB", OPTION);
     let with_alerts = node_yaml("A", &format!("{OPTION}\nalerts: {{after: 9m}}"));
@@ -328,7 +328,7 @@ fn a_second_edit_in_the_trial_of_a_node_yaml_keeps_the_way_back_unless_it_change
 }
 
 #[test]
-fn a_restarted_agent_leaves_the_lease_to_the_trial_of_a_network() {
+fn a_restarted_agent_keeps_the_lease_until_a_network_trial_ends() {
     let mut machine = Machine { has_lease: true, ..Machine::with_pending("") };
     machine
         .state
@@ -340,7 +340,7 @@ fn a_restarted_agent_leaves_the_lease_to_the_trial_of_a_network() {
 }
 
 #[test]
-fn only_another_value_in_node_yaml_keeps_a_machine_from_trying_one() {
+fn a_draft_lists_a_key_as_overridden_only_if_node_yaml_has_another_value() {
     let mut machine = Machine::with_pending("");
     // The columns: the settings of node.yaml, and the key of cluster.yaml that they override.
     for (own, overridden) in [("", ""), (FIREWALL, ""), ("firewall: {allow: [22, 80]}", "firewall.allow")] {

@@ -114,7 +114,9 @@ fn the_membership_has_its_members_its_expulsion_and_its_key() {
         assert_eq!(Vec::from_iter(stored.member_names()), ["node1", "node2"]);
         assert_eq!(Some(ledger.expelled()), expelled::Reader::new(&release.paths()).read().as_ref());
         assert_eq!(ledger.target().map(|(_, new)| &new.key), Some(stored.key.id()));
-        assert_eq!(ledger.barriers().any(|(_, barrier)| barrier.is_summary()), release.0 != "0.1.0c");
+
+        let has_summary = ledger.barriers().any(|(_, barrier)| barrier.is_summary());
+        assert_eq!(has_summary, release.0 != "0.1.0c");
     }
 }
 
