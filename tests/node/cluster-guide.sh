@@ -58,6 +58,7 @@ laptop() {
 # Only release programs know their commit, and the suites of cargo do not run those.
 shows_the_build() {
     local build command
+    # Turns "node-agent VERSION (COMMIT ...)" into VERSION+COMMIT, with seven digits of the commit.
     build=$(on_host node1 node-agent --version | sed -E 's/^node-agent //; s/ \(([0-9a-f]{7}).*/+\1/; s/ \(.*//')
     for command in nodes peers; do
         on_host node1 node-agent "$command" | grep "^node2 .* $build " || because "$command does not show $build" || return
@@ -65,14 +66,14 @@ shows_the_build() {
 }
 
 keys() {
-    local k key first=NODE_BOOTSTRAP=true
+    local k key discovery=NODE_BOOTSTRAP=true
     read_guide nodes 'Add a node'
     key=$(head -c 32 /dev/urandom | base64)
     for k in 1 2 3 4; do boot "node$k" home "192.168.1.1$k" || return; done
     for k in 1 2 3; do
-        on_host "node$k" CLUSTER_AUTH_KEY="$key" "$first" node-agent init || return
+        on_host "node$k" CLUSTER_AUTH_KEY="$key" "$discovery" node-agent init || return
         on_host "node$k" systemctl start clusteros-node || return
-        first=NODE_JOIN=192.168.1.11
+        discovery=NODE_JOIN=192.168.1.11
     done
     within "$generous" has_nodes node1 3 || because "no cluster: $(on_host node1 node-agent nodes)" || return
 

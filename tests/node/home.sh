@@ -72,6 +72,7 @@ network() {
 }
 
 on_laptop() { on_host laptop runuser -u me -- env -C /home/me "$@"; }
+# Runs `timeout ARGUMENT...` on the laptop, in a pseudo-terminal.
 on_terminal() { on_laptop SHELL=/bin/bash TERM=xterm script -qec "$(printf '%q ' "$1" --foreground "${@:2}")" /dev/null; }
 reaches() { within "$generous" on_laptop ssh -o ConnectTimeout=5 "root@$1.mesh" true || because "the laptop does not reach $1"; }
 # `has_nodes NAME COUNT` succeeds if that host sees COUNT healthy nodes.

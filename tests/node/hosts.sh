@@ -45,7 +45,9 @@ is_booted() {
 power_off() {
     local file
     for file in "$scratch"/*.pid; do
-        [ ! -e "$file" ] || { kill -KILL "$(<"$file")" && wait "$(<"$file")"; } 2>/dev/null || true
+        if [ -e "$file" ]; then
+            { kill -KILL "$(<"$file")" && wait "$(<"$file")"; } 2>/dev/null || true
+        fi
         rm -f "$file"
     done
 }

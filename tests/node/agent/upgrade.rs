@@ -125,6 +125,7 @@ fn proxy() -> (String, mpsc::Receiver<String>) {
     (url, methods)
 }
 
+/// Checks that the upgrade fails with `cause`, and prints no part of the password `s/cret`. Returns its stderr.
 fn assert_refused(node: &Node, url: &str, cause: &str) -> String {
     let CommandResult { code, out, err } = node.run(&["upgrade", url], &[]);
     assert_eq!(code, Some(1), "{url}: {err}");
@@ -294,7 +295,7 @@ fn https_checks_the_certificate_and_names_what_is_wrong_with_it() {
     };
 
     // Starts a server whose certificate is valid between these two years, and returns its URL.
-    let valid = |from: u32, until: u32| {
+    let server_valid_in = |from: u32, until: u32| {
         let dates = format!("-startdate {from}0601000000Z -enddate {until}0601000000Z");
         openssl(&format!(
             "ca -batch -notext -config ca.conf -cert ca.pem -keyfile ca.key -in request -out web.pem {dates}"
@@ -302,7 +303,7 @@ fn https_checks_the_certificate_and_names_what_is_wrong_with_it() {
         server("web.pem", "web.key")
     };
 
-    let good = valid(2000, 2999);
+    let good = server_valid_in(2000, 2999);
     assert_refused(
         &node,
         &good,
@@ -330,8 +331,8 @@ fn https_checks_the_certificate_and_names_what_is_wrong_with_it() {
 
     for (url, cause) in [
         (good.replace("127.0.0.1", "localhost"), "not valid for name \"localhost\""),
-        (valid(2998, 2999), "is valid only from 2998-"),
-        (valid(2000, 2001), "expired at 2001-"),
+        (server_valid_in(2998, 2999), "is valid only from 2998-"),
+        (server_valid_in(2000, 2001), "expired at 2001-"),
         (format!("{good}/to?http://127.0.0.1:{}/file", serve(None)), "redirects from https to http"),
     ] {
         assert_refused(&node, &url, cause);

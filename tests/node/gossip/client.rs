@@ -48,7 +48,10 @@ impl Client {
         let mut bytes = Vec::new();
         let mut buffer = [0; 65_536];
         while split(&bytes).len() < objects {
-            let count = receive(|| self.stream.read(&mut buffer)).ok().filter(|count| *count > 0)?;
+            let count = receive(|| self.stream.read(&mut buffer)).ok()?;
+            if count == 0 {
+                return None;
+            }
             bytes.extend_from_slice(&buffer[..count]);
         }
         Some(bytes)

@@ -72,7 +72,7 @@ fn a_flood_leaves_membership_right_and_memory_flat() {
     outsider.connect(&victim.gossip).expect("an address");
 
     // Memory use and log lines are not part of the protocol, so they are checked only for `gossipd`.
-    let ours = std::env::var_os("UNDER_TEST").is_none();
+    let is_gossipd = std::env::var_os("UNDER_TEST").is_none();
     let start = Instant::now();
     let mut peak = 0;
 
@@ -127,12 +127,14 @@ fn a_flood_leaves_membership_right_and_memory_flat() {
         eprintln!("{kind}: {rate:.0} datagrams a second, then {memory} kB");
 
         // The first kind of datagrams fills buffers that stay allocated. After that, memory may grow by 512 kB at most.
-        assert!(peak == 0 || memory <= peak + 512 || !ours, "{kind}: {memory} kB after {peak} kB");
+        if is_gossipd && peak > 0 {
+            assert!(memory <= peak + 512, "{kind}: {memory} kB after {peak} kB");
+        }
         peak = peak.max(memory);
     }
 
     let minutes = usize::try_from(start.elapsed().as_secs() / 60).expect("a number");
-    if ours {
+    if is_gossipd {
         assert_logged(victim, &outsider.local_addr().expect("an address").to_string(), minutes);
     }
 

@@ -67,9 +67,9 @@ fn a_failed_write_of_the_keyring_is_reported() {
     use Program::{Ours, Serf};
 
     let root = directory("unkept");
-    let dir = |name: &str| root.join(format!("of-{name}"));
+    let dir_of = |name: &str| root.join(format!("of-{name}"));
     let agents = cluster(&root, &[Ours, Serf], |configuration| {
-        let dir = dir(configuration["node_name"].as_str().expect("a name"));
+        let dir = dir_of(configuration["node_name"].as_str().expect("a name"));
         fs::create_dir(&dir).expect("a directory");
         let file = dir.join("keyring");
         fs::write(&file, format!("[\"{OLD_KEY}\"]")).expect("a keyring");
@@ -77,7 +77,7 @@ fn a_failed_write_of_the_keyring_is_reported() {
     });
 
     for (victim, new) in [(0, SHORT_KEY), (1, LONG_KEY)] {
-        let dir = dir(&agents[victim].name);
+        let dir = dir_of(&agents[victim].name);
         fs::remove_dir_all(&dir).expect("its directory is removed");
 
         for asked in &agents {
@@ -124,8 +124,8 @@ fn nodes_without_the_key_cannot_join() {
     if std::env::var_os("UNDER_TEST").is_none() {
         // Twelve refusals of two kinds: each kind is logged once, with the sender.
         let log = agents[0].log();
-        let output = log.lines().filter(|line| line.contains("Stream refused")).count();
-        assert!((1..=2).contains(&output), "{output}: {log}");
-        assert!(log.contains("from=127.0.0.1:"), "{output}: {log}");
+        let refusals = log.lines().filter(|line| line.contains("Stream refused")).count();
+        assert!((1..=2).contains(&refusals), "{refusals}: {log}");
+        assert!(log.contains("from=127.0.0.1:"), "{refusals}: {log}");
     }
 }

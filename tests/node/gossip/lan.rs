@@ -38,8 +38,8 @@ impl Lan {
 
         let own = Namespace::current();
         for (index, host) in lan.hosts.iter().enumerate() {
-            let switch = if index % 2 == 0 { "near" } else { "far" };
-            for (net, link, switch) in [(0, "gossip", switch), (1, "rpc", "ask")] {
+            let side = if index % 2 == 0 { "near" } else { "far" };
+            for (net, link, switch) in [(0, "gossip", side), (1, "rpc", "ask")] {
                 let port = format!("{link}{number}x{index}");
                 own.connect(&port, host, link);
                 own.run(&format!("ip link set {port} master {switch}{number}"));
@@ -77,12 +77,12 @@ impl Lan {
         let batch: String = (0..self.hosts.len()).map(|host| format!("qdisc show dev {}\n", self.port(host))).collect();
         // A line of the output: Sent 1824 bytes 12 pkt (dropped 3, overlimits 0 requeues 0)
         let output = run(&["tc", "-s", "-batch", "-"], &batch);
-        let sum = |before: &str, after: &str| -> u64 {
+        let sum_between = |before: &str, after: &str| -> u64 {
             let parts = output.split(before).skip(1).filter_map(|part| part.split(after).next());
             parts.map(|number| number.parse::<u64>().unwrap_or_else(|_| panic!("{output}"))).sum()
         };
-        let sent = sum(" bytes ", " pkt");
-        let dropped = sum("(dropped ", ",");
+        let sent = sum_between(" bytes ", " pkt");
+        let dropped = sum_between("(dropped ", ",");
         (sent + dropped, dropped)
     }
 

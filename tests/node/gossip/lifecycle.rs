@@ -176,7 +176,7 @@ fn members_gone_for_long_are_forgotten() {
 }
 
 #[test]
-fn a_monitor_shows_lines_as_they_come() {
+fn serf_monitor_shows_earlier_and_new_log_lines() {
     need!(no_serf());
 
     let dir = directory("monitor");

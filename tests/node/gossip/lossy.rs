@@ -85,8 +85,8 @@ impl Cluster {
 }
 
 /// Starts the clusters of a test, and waits until each is complete. If `with_pure_gossipd`, a third cluster has only
-/// `gossipd`. `first` is the number of the first network.
-fn clusters(test: &str, first: usize, with_pure_gossipd: bool) -> Vec<Cluster> {
+/// `gossipd`. `first_lan` is the number of the first network.
+fn start_clusters(test: &str, first_lan: usize, with_pure_gossipd: bool) -> Vec<Cluster> {
     use Program::{Ours, Serf};
     let began = Instant::now();
     let mut kinds = vec![
@@ -97,7 +97,7 @@ fn clusters(test: &str, first: usize, with_pure_gossipd: bool) -> Vec<Cluster> {
     // An emulated processor cannot run more than two clusters.
     kinds.truncate(if with_pure_gossipd { 3 } else { 2 });
     // Networks are created first, since that is slow once agents run.
-    let lans: Vec<_> = (0..kinds.len()).map(|at| Lan::new(first + at, CLUSTER_SIZE)).collect();
+    let lans: Vec<_> = (0..kinds.len()).map(|at| Lan::new(first_lan + at, CLUSTER_SIZE)).collect();
     let clusters: Vec<_> = lans
         .into_iter()
         .zip(kinds)
@@ -156,7 +156,7 @@ fn is_long_run() -> bool {
 fn loss_delay_and_reordering_split_no_cluster() {
     need!(no_netem());
 
-    let clusters = clusters("loss", 1, false);
+    let clusters = start_clusters("loss", 1, false);
     let began = Instant::now();
     clusters.iter().for_each(|cluster| cluster.lan.start_faults());
     wait_while_answering(Duration::from_secs(60 * minutes()), &clusters);
@@ -189,8 +189,9 @@ fn loss_delay_and_reordering_split_no_cluster() {
 
         // A cluster with only `serf agent`s may fail here: that says nothing about `gossipd`.
         let is_healthy = agreed && longest < MAX_FALSE_FAILURE;
-        let success = is_healthy || !cluster.has_gossipd();
-        assert!(success, "{}: not the same everywhere\n{}", cluster.title, cluster.log());
+        if cluster.has_gossipd() {
+            assert!(is_healthy, "{}: not the same everywhere\n{}", cluster.title, cluster.log());
+        }
         counts.push(false_failures.len());
     }
 
@@ -204,7 +205,7 @@ fn loss_delay_and_reordering_split_no_cluster() {
 fn a_split_network_becomes_one_cluster_again() {
     need!(no_networks());
 
-    let clusters = clusters("split", 11, is_long_run());
+    let clusters = start_clusters("split", 11, is_long_run());
     let began = Instant::now();
     clusters.iter().for_each(|cluster| cluster.lan.set_partitioned(true));
 

@@ -35,7 +35,7 @@ fn signals_mean_what_they_mean_to_serf() {
 }
 
 #[test]
-fn a_hangup_changes_tags() {
+fn sighup_reloads_the_tags() {
     need!(no_serf());
     let dir = directory("hangup");
     let ours = Agent::start(&dir, Program::Ours, "ours", |configuration| configuration["tags"] = json!({"v": "1"}));
@@ -85,13 +85,13 @@ fn an_unread_log_blocks_nothing() {
     request.extend(b"\x82\xa7Command\xa4stop\xa3Seq\x07\x81\xa4Stop\x01");
     std::io::Write::write_all(&mut stream, &request).expect("said");
 
-    let mut printed = Vec::new();
+    let mut answers = Vec::new();
     let mut buffer = [0; 65_536];
     // Reads up to the answer to the last request, whose sequence number is 7.
-    while !printed.ends_with(b"\x82\xa5Error\xa0\xa3Seq\x07") {
+    while !answers.ends_with(b"\x82\xa5Error\xa0\xa3Seq\x07") {
         let count = receive(|| std::io::Read::read(&mut stream, &mut buffer)).expect("it still answers");
         assert!(count > 0);
-        printed.extend_from_slice(&buffer[..count]);
+        answers.extend_from_slice(&buffer[..count]);
     }
 
     child.kill().expect("a process of our own");

@@ -63,7 +63,7 @@ fn a_seed_that_was_joined_is_not_asked_again() {
 }
 
 #[test]
-fn a_target_without_a_port_has_that_of_the_node() {
+fn a_join_target_without_a_port_gets_the_bind_port() {
     need!(no_serf());
 
     for program in BOTH {
@@ -129,7 +129,7 @@ fn empty_and_zero_stand_for_the_default() {
 }
 
 #[test]
-fn a_host_may_be_named_and_either_option_takes_a_directory() {
+fn addresses_accept_host_names_and_config_options_accept_files_and_directories() {
     need!(no_serf());
 
     for program in BOTH {
@@ -160,7 +160,7 @@ fn a_host_may_be_named_and_either_option_takes_a_directory() {
 }
 
 #[test]
-fn the_log_is_output_and_usr1_prints_counters() {
+fn the_log_goes_to_stdout_and_sigusr1_prints_counters_to_stderr() {
     need!(no_serf());
 
     for program in BOTH {
@@ -189,7 +189,7 @@ fn the_log_is_output_and_usr1_prints_counters() {
 }
 
 #[test]
-fn a_hangup_changes_what_signals_do() {
+fn sighup_reloads_leave_on_terminate() {
     need!(no_serf());
 
     for program in BOTH {
@@ -250,7 +250,7 @@ fn filters_have_go_syntax() {
 }
 
 #[test]
-fn a_line_that_a_crash_cut_off_is_not_read() {
+fn a_truncated_last_line_of_the_snapshot_is_ignored() {
     need!(no_serf());
 
     for program in BOTH {
@@ -343,8 +343,11 @@ fn a_response_that_is_too_long_may_be_followed_by_a_shorter_one() {
         let id = 1;
         let mut respond = |seq: u8, payload: &[u8]| {
             let length = u16::try_from(payload.len()).expect("a short one").to_be_bytes();
+            // In MessagePack, 0xda begins a string whose length follows in two bytes.
             let head = [b"\x82\xa7Command\xa7respond\xa3Seq", &[seq][..], b"\x82\xa2ID", &[id], b"\xa7Payload\xda"];
-            ask(&[&head.concat()[..], &length, payload].concat(), &[&b"\xa3Seq"[..], &[seq]].concat())
+            let request = [&head.concat()[..], &length, payload].concat();
+            let end_of_answer = [&b"\xa3Seq"[..], &[seq]].concat();
+            ask(&request, &end_of_answer)
         };
 
         let output = respond(3, &[b'x'; 2000]);
@@ -394,7 +397,7 @@ fn events_from_before_a_join_are_no_cause_for_a_warning() {
 ///
 /// Tags: only-gossipd
 #[test]
-fn a_member_that_is_back_joins() {
+fn a_returning_member_causes_a_join_event() {
     need!(no_serf());
 
     let dir = directory("back");
@@ -452,8 +455,8 @@ fn names_can_be_restricted() {
 
         for (other, is_accepted) in [("good", true), ("not_good", false)] {
             let other = Agent::start(&dir, Ours, other, |_| {});
-            let to = crate::client::members(&rpc).expect("members");
-            assert!(to.contains_key("a.b-1"));
+            let members = crate::client::members(&rpc).expect("members");
+            assert!(members.contains_key("a.b-1"));
 
             let joined = Command::new("serf").args(["join", &format!("-rpc-addr={rpc}"), &other.gossip]).output();
             joined.expect("serf runs");

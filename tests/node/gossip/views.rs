@@ -78,7 +78,7 @@ impl Views {
     pub fn are(&self, wanted: impl Fn(&str, &str) -> &'static str) -> bool {
         let seen = self.seen.lock().expect("whole");
         seen.iter().all(|(by, view)| {
-            let members = view.changes.last().map(|(_, members)| members);
+            let members = view.current();
             seen.keys().all(|of| {
                 members.and_then(|members| members.get(of)).is_some_and(|member| member.status == wanted(by, of))
             })
@@ -89,10 +89,10 @@ impl Views {
     #[track_caller]
     pub fn agree(&self, count: usize) -> bool {
         let seen = self.seen.lock().expect("whole");
-        let mut last = seen.values().map(|view| view.changes.last().map(|(_, members)| members));
-        let Some(Some(first)) = last.next() else { return false };
+        let mut current = seen.values().map(View::current);
+        let Some(Some(first)) = current.next() else { return false };
         let is_complete = first.len() == count && first.values().all(|member| member.status == "alive");
-        is_complete && last.all(|members| members == Some(first))
+        is_complete && current.all(|members| members == Some(first))
     }
 
     /// All times since `from` during which an agent did not consider another alive.
@@ -144,6 +144,11 @@ impl Views {
 }
 
 impl View {
+    /// The members that the agent has shown last; `None` before its first answer.
+    fn current(&self) -> Option<&Members> {
+        self.changes.last().map(|(_, members)| members)
+    }
+
     /// Adds the members that the agent shows now.
     fn add(&mut self, members: Members) {
         let now = Instant::now();

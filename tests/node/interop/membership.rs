@@ -157,15 +157,15 @@ async fn until(client: &mut Client, holds: impl Fn(&BTreeMap<String, Status>) ->
 /// A client can change the advertised address of gossipd. `serf agent` does not support that, and returns an error.
 fn a_gossipd_that_moves_is_followed(others: Program) {
     let dir = directory(&format!("moves-{others:?}"));
-    let two = [Agent::start(others, &dir, "one", |_| {}), Agent::start(others, &dir, "two", |_| {})];
+    let peers = [Agent::start(others, &dir, "one", |_| {}), Agent::start(others, &dir, "two", |_| {})];
     let moving = Agent::start(Program::Gossipd, &dir, "moving", |configuration| {
         let at = configuration["bind"].as_str().expect("an address").to_owned();
         configuration["bind"] = at.replace("127.0.0.1", "0.0.0.0").into();
         configuration["advertise"] = at.into();
     });
     run(async {
-        let mut clients = vec![connect(&moving).await, connect(&two[0]).await, connect(&two[1]).await];
-        clients[0].join(&[two[0].gossip.clone(), two[1].gossip.clone()]).await.expect("a join");
+        let mut clients = vec![connect(&moving).await, connect(&peers[0]).await, connect(&peers[1]).await];
+        clients[0].join(&[peers[0].gossip.clone(), peers[1].gossip.clone()]).await.expect("a join");
 
         let mut here = "127.0.0.1".parse().expect("an address");
         for there in ["127.0.0.2", "127.0.0.3", "127.0.0.1"].map(|text| text.parse().expect("an address")) {
@@ -224,8 +224,8 @@ fn following_survives_every_restart_of_gossip(program: Program) {
             advertise: watch::channel(None).1,
             port: 7946,
         };
-        let (_detours, none) = tokio::sync::watch::channel(Default::default());
-        let following = tokio::spawn(follow(own.clone(), none, out.clone()));
+        let (_detour_sender, no_detours) = tokio::sync::watch::channel(Default::default());
+        let following = tokio::spawn(follow(own.clone(), no_detours, out.clone()));
 
         for round in 0..3 {
             let waiting = async {
@@ -303,8 +303,8 @@ fn a_record_survives_gossip_and_a_copy_of_it_does_not(program: Program) {
             verify(member, &local).map(|verified| verified.endpoint().map(|at| at.to_string()))
         };
         // The signed endpoint has priority over the address in gossip.
-        let signed = "[2001:2001:2001:2001:2001:2001:2001:2001]:65535".to_owned();
-        assert_eq!(verify_member("two"), Ok(Some(signed)));
+        let endpoint = "[2001:2001:2001:2001:2001:2001:2001:2001]:65535".to_owned();
+        assert_eq!(verify_member("two"), Ok(Some(endpoint)));
         assert_eq!(verify_member("copy"), Err(Refusal::Record(RecordError::Forged(identity.node_id().clone()))));
         assert_eq!(verify_member("one"), Err(Refusal::Record(RecordError::None)));
     });

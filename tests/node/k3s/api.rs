@@ -34,7 +34,7 @@ fn set_node(sandbox: &Sandbox, is_cordoned: bool, conditions: &Value) {
 /// A server with a shorter `disable` list redeploys the components that the others disable. k3s does not check for
 /// that. The other server is on the second page of the list.
 #[test]
-fn servers_that_leave_out_different_parts_are_named() {
+fn servers_with_different_disable_lists_cause_a_warning() {
     need!(kit::no_namespaces());
     let sandbox = server("packaged");
     let yaml = sandbox.text("etc/cluster-os/node.yaml");
@@ -94,7 +94,7 @@ fn the_status_has_the_state_in_kubernetes() {
 }
 
 #[test]
-fn a_slow_answer_does_not_make_a_ready_node_wrong() {
+fn an_api_timeout_keeps_the_cached_ready_state() {
     need!(kit::no_namespaces());
     let sandbox = server("slow");
     sandbox.write(KUBELET, &kubeconfig("kubelet"));
@@ -103,6 +103,7 @@ fn a_slow_answer_does_not_make_a_ready_node_wrong() {
     sandbox.write("api.sh", "exit 99");
     assert_eq!(state(&sandbox), json!({"ready": true}));
 
+    // This script removes itself, so only the first of the two requests gets HTTP 429.
     sandbox.write("api.sh", r#"rm "$STAND_IN_API.sh"; printf 'HTTP/1.0 429 Too Many Requests\r\n\r\n'"#);
     let before = sandbox.text("api").lines().count();
     assert_eq!((state(&sandbox), sandbox.text("api").lines().count()), (json!({"ready": true}), before + 2));
@@ -119,25 +120,27 @@ fn an_error_names_the_address_and_the_cause() {
     need!(kit::no_namespaces());
     let mut sandbox = server("errors");
     let good = kubeconfig("kubelet");
-    let why = |sandbox: &Sandbox, credentials: &str| {
+    let error_with = |sandbox: &Sandbox, credentials: &str| {
         sandbox.write(KUBELET, credentials);
         state(sandbox)["why"].as_str().unwrap_or_default().to_owned()
     };
 
-    let closed = why(&sandbox, &good.replace(":6443", ":6444"));
+    let closed = error_with(&sandbox, &good.replace(":6443", ":6444"));
     assert_eq!(closed.to_lowercase(), "unable to reach the api at 127.0.0.1:6444: connection refused");
-    assert!(why(&sandbox, "").contains("kubelet.kubeconfig: it has no current context; "));
+    assert!(error_with(&sandbox, "").contains("kubelet.kubeconfig: it has no current context; "));
 
     // k3s has renewed the key, and not yet the certificate.
     let key = |text: &str| text.lines().last().expect("a key").to_owned();
-    let torn = why(&sandbox, &good.replace(&key(&good), &key(&kubeconfig("renewed"))));
+    let torn = error_with(&sandbox, &good.replace(&key(&good), &key(&kubeconfig("renewed"))));
     assert!(torn.starts_with("this node's certificate for the API at 127.0.0.1:6443 is damaged, or does"), "{torn}");
-    assert_eq!(why(&sandbox, &kubeconfig("renewed")), "");
+    assert_eq!(error_with(&sandbox, &kubeconfig("renewed")), "");
     assert!(sandbox.text("api").starts_with("renewed GET "), "{}", sandbox.text("api"));
 
     sandbox.write("api.sh", r"printf 'HTTP/1.0 401 Unauthorized\r\n\r\n'");
-    assert!(why(&sandbox, &good).starts_with("the API at 127.0.0.1:6443 does not accept this node's credentials"));
+    assert!(
+        error_with(&sandbox, &good).starts_with("the API at 127.0.0.1:6443 does not accept this node's credentials")
+    );
     sandbox.set("API_AUTHORITY", "another");
     let foreign = "the certificate of the API at 127.0.0.1:6443 is not from the CA that this node knows";
-    assert_eq!(why(&sandbox, &good), foreign);
+    assert_eq!(error_with(&sandbox, &good), foreign);
 }

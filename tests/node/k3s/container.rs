@@ -43,23 +43,24 @@ pub fn node(sandbox: &Sandbox, tree: &Tree, name: &str, table: &str, more: &str)
 
 /// Waits until `file` has a pid, and returns it.
 #[track_caller]
-fn pid(sandbox: &Sandbox, file: &str) -> i32 {
+fn wait_for_pid(sandbox: &Sandbox, file: &str) -> i32 {
     wait_until(&format!("{file} is written"), EVENTUALLY, || !sandbox.text(file).is_empty());
     sandbox.text(file).trim().parse().expect("a pid")
 }
 
+/// The unit is up after `READY=1`, and restarts after any exit. The pods survive until the node shuts down.
 #[test]
 fn it_is_up_when_it_says_so_and_an_end_is_a_failure() {
     need!(no_cgroup2());
 
     let name = "ends";
-    let shell = Sandbox::new("ends-files", &[]);
-    let at = |file: &str| shell.path(file).display().to_string();
-    let files = [at("shim"), at("pod"), at("fail")];
+    let scratch = Sandbox::new("ends-files", &[]);
+    let at = |file: &str| scratch.path(file).display().to_string();
+    let [shim_file, pod_file, fail_file] = [at("shim"), at("pod"), at("fail")];
     let variables = [
-        ("STAND_IN_SHIM", files[0].as_str()),
-        ("STAND_IN_POD", files[1].as_str()),
-        ("STAND_IN_FAIL", files[2].as_str()),
+        ("STAND_IN_SHIM", shim_file.as_str()),
+        ("STAND_IN_POD", pod_file.as_str()),
+        ("STAND_IN_FAIL", fail_file.as_str()),
     ];
     let (sandbox, table) = sandbox(name, &variables, &[]);
     let tree = Tree::new(name);
@@ -67,7 +68,7 @@ fn it_is_up_when_it_says_so_and_an_end_is_a_failure() {
     // k3s runs, but the unit is not up until it sends READY=1.
     let mut node = sandbox.holding(|| {
         let node = node(&sandbox, &tree, name, &table, "");
-        pid(&shell, "shim");
+        wait_for_pid(&scratch, "shim");
         node.wait_idle();
         node.wait_state("k3s", "starting");
         node
@@ -86,9 +87,9 @@ fn it_is_up_when_it_says_so_and_an_end_is_a_failure() {
     assert_eq!((pods.len(), shims.len(), containerd.len()), (1, 1, 1), "{}", node.read("out"));
 
     // k3s exits with 0, which counts as a failure, and is restarted. The pods and shims stay.
-    std::fs::write(&files[2], "").expect("written");
+    std::fs::write(&fail_file, "").expect("written");
     wait_until("it ended", SOON, || !lives(main));
-    std::fs::remove_file(&files[2]).expect("taken away");
+    std::fs::remove_file(&fail_file).expect("taken away");
     let second = wait_restarted(&node, "k3s", main);
     assert!(pods.iter().chain(&shims).all(|pid| lives(*pid)), "a restart killed pods");
 
@@ -120,7 +121,7 @@ fn it_is_up_when_it_says_so_and_an_end_is_a_failure() {
 }
 
 #[test]
-fn a_slow_end_is_waited_for() {
+fn a_shutdown_waits_for_a_slow_k3s() {
     need!(no_cgroup2());
 
     let (sandbox, table) = sandbox("slow", &[("STAND_IN_END", "1500")], &[]);
@@ -141,7 +142,7 @@ fn a_slow_end_is_waited_for() {
 
 /// A k3s that is switched off is not a failure, so there is no retry.
 #[test]
-fn a_node_that_runs_no_k3s_says_so_and_stays() {
+fn a_disabled_k3s_is_skipped_and_its_unit_stays_up() {
     need!(no_cgroup2());
     let (sandbox, table) = sandbox("off", &[("NODE_K3S_ENABLED", "false")], &[]);
     let tree = Tree::new("off");
@@ -155,7 +156,7 @@ fn a_node_that_runs_no_k3s_says_so_and_stays() {
 
 /// Tests what `node-agent k3s --down` removes, and what it leaves: wg0, and leases of other networks.
 #[test]
-fn down_takes_away_what_pods_leave() {
+fn down_removes_only_the_leftovers_of_pods() {
     need!(no_cgroup2());
 
     let mut sandbox = Sandbox::new("down", &[("NODE_BOOTSTRAP", "true")]);

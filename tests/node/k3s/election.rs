@@ -74,17 +74,20 @@ impl World {
         if !self.nodes[at].up {
             return vec![Event::Start];
         }
-        let others = (0..self.nodes.len()).filter(|other| *other != at);
-        let peer_events = others.flat_map(|other| {
-            let received = self.nodes[other].up.then_some(Event::Receive(other));
-            let known = self.nodes[at].view[other];
-            let missed = known.filter(|(alive, _)| *alive).map(|_| Event::Miss(other));
-            received.into_iter().chain(missed).chain(known.map(|_| Event::Forget(other)))
-        });
-        [Event::Crash, Event::Evaluate, Event::EvaluateAndLoseVote, Event::EvaluateAndCrash]
-            .into_iter()
-            .chain(peer_events)
-            .collect()
+
+        let mut events = vec![Event::Crash, Event::Evaluate, Event::EvaluateAndLoseVote, Event::EvaluateAndCrash];
+        for other in (0..self.nodes.len()).filter(|other| *other != at) {
+            if self.nodes[other].up {
+                events.push(Event::Receive(other));
+            }
+            if let Some((is_alive, _)) = self.nodes[at].view[other] {
+                if is_alive {
+                    events.push(Event::Miss(other));
+                }
+                events.push(Event::Forget(other));
+            }
+        }
+        events
     }
 
     /// Applies an event to the server `at`.
@@ -163,7 +166,7 @@ impl World {
 }
 
 #[test]
-fn three_servers_begin_one_cluster_whatever_happens() {
+fn three_servers_create_one_cluster_in_every_order_of_events() {
     let mut known = BTreeSet::from([World::new(3, 3)]);
     let mut open: Vec<World> = known.iter().cloned().collect();
 
@@ -188,7 +191,7 @@ fn three_servers_begin_one_cluster_whatever_happens() {
 }
 
 #[test]
-fn three_to_seven_servers_begin_one_cluster_in_any_life() {
+fn three_to_seven_servers_create_one_cluster_under_random_faults() {
     // If there are more servers than expected, their votes may be split. Then they wait, but never create two clusters.
     for (expect, count) in [(3, 3), (4, 4), (5, 5), (6, 6), (7, 7), (2, 3), (3, 4), (3, 5), (4, 7)] {
         let mut began = 0;
@@ -271,7 +274,7 @@ fn a_server_votes_once_and_begins_with_the_votes_of_all() {
 
 /// Tags: host, guest-slow
 #[test]
-fn a_server_joins_the_cluster_that_there_is() {
+fn a_server_joins_an_existing_cluster_without_a_vote() {
     need!(kit::no_namespaces());
     let mut sandbox = Sandbox::new("expect-late", &[("NODE_EXPECT", "3")]);
     sandbox.serve_api();

@@ -68,7 +68,7 @@ fn start_with(sandbox: &Sandbox, tree: &Tree, name: &str, budget: u64) -> Node {
 
 /// Waits until the node is up, and returns the pids of its pods.
 #[track_caller]
-fn up(node: &Node, tree: &Tree) -> Vec<i32> {
+fn wait_for_pods(node: &Node, tree: &Tree) -> Vec<i32> {
     node.wait_state("k3s-node", "done");
     let pods = tree.procs("kubepods/besteffort/pod1/stubborn");
     assert!(!pods.is_empty(), "{}", node.read("out"));
@@ -100,7 +100,7 @@ pub fn of_a_server(name: &str, budget: u64) {
     let sandbox = sandbox(name, &[("NODE_BOOTSTRAP", "true")]);
     let tree = Tree::new(name);
     let mut node = start_with(&sandbox, &tree, name, budget);
-    up(&node, &tree);
+    wait_for_pods(&node, &tree);
     let variables = sandbox.reported("variables");
     assert!(!variables.contains("INVOCATION_ID"), "{variables}");
     assert!(variables.contains("NOTIFY_SOCKET"), "{variables}");
@@ -130,7 +130,7 @@ fn a_drain_that_hangs_is_bounded() {
     sandbox.write("api.sh", "case $2 in /api/v1/nodes?limit=*) exit 99 ;; esac");
     let tree = Tree::new("hangs");
     let mut node = start_with(&sandbox, &tree, "hangs", 12);
-    up(&node, &tree);
+    wait_for_pods(&node, &tree);
 
     let began = Instant::now();
     node.signal(libc::SIGTERM);
@@ -155,7 +155,7 @@ fn pods_that_k3s_left_end_with_the_node() {
     let sandbox = sandbox("left", &[("NODE_BOOTSTRAP", "true"), ("STAND_IN_MISLED", "1")]);
     let tree = Tree::new("left");
     let mut node = start(&sandbox, &tree, "left");
-    let pods = up(&node, &tree);
+    let pods = wait_for_pods(&node, &tree);
     let main = node.unit_pid("k3s").expect("its pid");
 
     // k3s has moved itself from the cgroup of its unit into `/k3s`.
@@ -176,13 +176,13 @@ fn pods_that_k3s_left_end_with_the_node() {
 /// k3s exits with 1 at a second TERM. PID 1 sends only one. If an operator sends two, that counts as a
 /// failure, and k3s is restarted.
 #[test]
-fn a_second_term_is_a_failure_of_its_own() {
+fn a_second_sigterm_makes_k3s_fail_and_restart() {
     need!(no_cgroup2());
 
     let sandbox = sandbox("twice", &[("NODE_BOOTSTRAP", "true"), ("STAND_IN_END", "1500")]);
     let tree = Tree::new("twice");
     let node = start(&sandbox, &tree, "twice");
-    up(&node, &tree);
+    wait_for_pods(&node, &tree);
     let first = node.unit_pid("k3s").expect("its pid");
 
     sandbox.holding(|| {

@@ -74,7 +74,7 @@ fn a_network_without_a_default_route() {
 
 /// Some operators mount a volume with `noexec`.
 #[test]
-fn a_data_directory_that_nothing_runs_from() {
+fn a_noexec_or_read_only_data_directory_is_refused() {
     need!(kit::no_namespaces());
 
     let mut sandbox = sandbox("data");
@@ -99,7 +99,7 @@ fn a_data_directory_that_nothing_runs_from() {
 }
 
 #[test]
-fn a_name_that_kubernetes_does_not_take() {
+fn an_invalid_node_name_is_refused() {
     need!(kit::no_namespaces());
     let mut sandbox = sandbox("name");
     sandbox.set("NODE_NAME", "node-");
@@ -215,7 +215,7 @@ fn cgroups_of_version_1() {
 
 /// Without CAP_SYS_RESOURCE runc starts no pod, unless containerd is configured not to lower the OOM score.
 #[test]
-fn a_host_that_gives_no_oom_scores() {
+fn without_cap_sys_resource_containerd_must_restrict_oom_scores() {
     need!(kit::no_namespaces());
 
     let mut sandbox = sandbox("oom");
@@ -248,7 +248,7 @@ const FLAGS: &str = "start the container with --device /dev/kmsg --cap-add SYSLO
 /// Tests each way in which /dev/kmsg is denied, in a container that may not mount. The error names the necessary flags
 /// for the container, and these suffice.
 #[test]
-fn kmsg_by_the_flags_of_docker_run() {
+fn an_unusable_kmsg_is_refused_with_the_docker_flags_that_fix_it() {
     need!(kit::no_namespaces());
 
     let restricted = std::fs::read_to_string("/proc/sys/kernel/dmesg_restrict").unwrap_or_default();

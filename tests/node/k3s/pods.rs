@@ -13,13 +13,13 @@ struct Trees(String);
 impl Drop for Trees {
     /// Removes the hierarchies. The kernel keeps a hierarchy that still has cgroups when it is last unmounted.
     fn drop(&mut self) {
-        let names = || {
+        let remaining = || {
             let all = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
             let name = |line: &str| Some(line.split(':').nth(1)?.strip_prefix("name=")?.to_owned());
             all.lines().filter_map(name).filter(|name| name.starts_with(&self.0)).collect::<Vec<String>>()
         };
         let gone = kit::within(kit::SOON, || {
-            for name in names() {
+            for name in remaining() {
                 let script = format!(
                     "mount -t cgroup -o none,name={name} none /mnt && find /mnt -mindepth 1 -depth -type d -exec rmdir {{}} \\; ; umount /mnt"
                 );
@@ -27,9 +27,9 @@ impl Drop for Trees {
             }
             // The kernel destroys a hierarchy some time after its last unmount. Mounting it again before then would
             // keep it alive.
-            kit::within(Duration::from_secs(2), || names().is_empty())
+            kit::within(Duration::from_secs(2), || remaining().is_empty())
         });
-        assert!(gone || std::thread::panicking(), "{:?} are left", names());
+        assert!(gone || std::thread::panicking(), "{:?} are left", remaining());
     }
 }
 
@@ -69,7 +69,7 @@ fn sandbox(name: &str, more: &str) -> (Sandbox, Trees) {
 fn no_trees() -> Option<&'static str> {
     let script = "mount -t tmpfs x /mnt && mkdir /mnt/x && mount -t cgroup -o none,name=clusteros-test none /mnt/x";
     let tried = Command::new("unshare").args(["--mount", "sh", "-c", script]).output();
-    (!tried.is_ok_and(|tried| tried.status.success())).then_some("no cgroup v1")
+    if tried.is_ok_and(|output| output.status.success()) { None } else { Some("no cgroup v1") }
 }
 
 /// The processes of the pod that are still there.
@@ -80,7 +80,7 @@ fn living(sandbox: &Sandbox) -> Vec<i32> {
 }
 
 #[test]
-fn pods_end_with_every_tree_of_version_1() {
+fn down_terminates_pods_in_every_cgroup_v1_hierarchy() {
     need!(kit::no_namespaces().or_else(no_trees));
 
     // One process exits on SIGTERM, and one does not. A third has left the pod's cgroups, and can be found only through
@@ -108,7 +108,7 @@ fn pods_end_with_every_tree_of_version_1() {
 
 /// Leftovers of a crash are not removed while a pod runs, also if its shim was killed.
 #[test]
-fn a_pod_without_its_shim_is_seen() {
+fn clear_spares_a_running_pod_that_has_no_shim() {
     need!(kit::no_namespaces().or_else(no_trees));
     let (sandbox, _trees) =
         sandbox("seen", "setsid sh -c '. ./enter; exec sleep 1000000' >/dev/null 2>&1 &\nentered 1");

@@ -65,7 +65,7 @@ fn a_server_whose_etcd_knows_another_address() {
 }
 
 #[test]
-fn a_name_that_overrides_nothing() {
+fn an_unknown_requirement_in_node_k3s_ignore_is_refused() {
     need!(kit::no_namespaces());
     let mut sandbox = Sandbox::new("ignore", &[("NODE_BOOTSTRAP", "true")]);
     sandbox.set("NODE_K3S_IGNORE", "kmgs");
@@ -125,7 +125,7 @@ fn a_foreign_configuration_is_left_alone() {
 }
 
 #[test]
-fn no_k3s_is_said_and_is_no_failure() {
+fn a_disabled_or_missing_k3s_is_logged_and_exits_with_0() {
     need!(kit::no_namespaces());
 
     let mut sandbox = Sandbox::new("off", &[("NODE_K3S_ENABLED", "no")]);
@@ -145,7 +145,7 @@ fn no_k3s_is_said_and_is_no_failure() {
 }
 
 #[test]
-fn to_check_changes_nothing() {
+fn the_check_option_changes_no_file() {
     need!(kit::no_namespaces());
 
     let mut sandbox = Sandbox::new("check", &[("NODE_BOOTSTRAP", "true")]);

@@ -59,9 +59,9 @@ fn the_first_server() {
     assert!(!yaml.contains(KEY), "{yaml}");
     assert_eq!((sandbox.mode("etc/rancher/k3s/config.yaml"), sandbox.mode("run/cluster-os/k3s-token")), (0o600, 0o600));
 
-    let result = sandbox.text("err");
+    let log = sandbox.text("err");
     let line = "info: K3S: condition: enabled, every need met or overridden; server node1 begins the cluster; binary ";
-    assert!(result.contains(line), "{result}");
+    assert!(log.contains(line), "{log}");
 
     // The node password is kept with the data directory.
     let link = std::fs::read_link(sandbox.path("etc/rancher/node")).expect("a link");
@@ -122,7 +122,7 @@ fn an_agent_waits_for_a_server_and_keeps_it() {
 
 /// After an address collision this node has changed its address while it waited. k3s must get the new one.
 #[test]
-fn an_address_that_was_given_up_is_not_told_to_k3s() {
+fn k3s_does_not_start_with_a_mesh_address_that_has_changed_meanwhile() {
     need!(kit::no_namespaces());
     let (sandbox, mut child) = waiting("moved");
     let kept = sandbox.text("var/lib/cluster-os/address.json");
@@ -190,14 +190,14 @@ fn a_first_server_that_lost_its_disk_joins_the_others() {
 /// The only other server has died, and this node is to create a new cluster. Gossip shows a dead member for a day, so
 /// the operator has to confirm this by removing a file.
 #[test]
-fn a_server_that_is_gone_for_good_is_given_up_by_a_person_alone() {
+fn only_the_operator_can_abandon_a_dead_server() {
     need!(kit::no_namespaces());
 
     let mut sandbox = Sandbox::new("gone", &[("NODE_BOOTSTRAP", "true")]);
     sandbox.serve_api();
     let dead = peers("10.42.0.7").replace("\"alive\"", "\"failed\"");
     sandbox.write("run/cluster-os/peers.json", &dead);
-    let kept = sandbox.path("var/lib/cluster-os/k3s-server");
+    let server_file = sandbox.path("var/lib/cluster-os/k3s-server");
 
     let assert_joins = |sandbox: &Sandbox| {
         let result = sandbox.run(&["k3s"]);
@@ -209,14 +209,14 @@ fn a_server_that_is_gone_for_good_is_given_up_by_a_person_alone() {
     let assert_begins = |sandbox: &Sandbox| {
         let result = sandbox.run(&["k3s"]);
         assert!(result.err.contains("server node1 begins the cluster; "), "{}", result.err);
-        assert!(!kept.exists());
+        assert!(!server_file.exists());
         assert!(sandbox.text("etc/rancher/k3s/config.yaml").contains("cluster-init: true\n"));
     };
 
     assert_joins(&sandbox);
     assert_joins(&sandbox);
 
-    std::fs::remove_file(&kept).expect("taken away");
+    std::fs::remove_file(&server_file).expect("taken away");
     assert_begins(&sandbox);
     assert_begins(&sandbox);
 
@@ -224,14 +224,14 @@ fn a_server_that_is_gone_for_good_is_given_up_by_a_person_alone() {
     sandbox.write("run/cluster-os/peers.json", &peers("10.42.0.7"));
     assert!(sandbox.run(&["k3s"]).err.contains("server node1 joins 10.42.0.7; "));
 
-    std::fs::remove_file(&kept).expect("taken away");
+    std::fs::remove_file(&server_file).expect("taken away");
     sandbox.write("run/cluster-os/peers.json", &dead);
     assert_joins(&sandbox);
 }
 
 /// A killed node leaves address leases of pods that no longer exist. They are removed, unless any pod is still running.
 #[test]
-fn what_an_end_without_order_left_is_taken_away() {
+fn clear_removes_the_leftovers_of_a_crash_unless_a_pod_runs() {
     need!(kit::no_namespaces());
     let mut sandbox = Sandbox::new("clear", &[("NODE_BOOTSTRAP", "true")]);
     let lease = "var/lib/cni/networks/cbr0/10.44.0.2";
@@ -270,7 +270,7 @@ fn what_an_end_without_order_left_is_taken_away() {
 /// ClusterOS documents the log file's name (`tail -100 /var/log/cluster-os/k3s-server.log`) and the prefix `K3S:`, so
 /// both must stay.
 #[test]
-fn its_lines_have_the_names_that_they_had() {
+fn the_log_keeps_its_documented_file_name_and_prefix() {
     need!(kit::no_namespaces());
 
     let mut sandbox = Sandbox::new("lines", &[("NODE_BOOTSTRAP", "true")]);
@@ -282,8 +282,8 @@ fn its_lines_have_the_names_that_they_had() {
     assert_eq!(std::fs::read_to_string(&server).expect("a log"), "a line of k3s\n");
     assert!(!agent.exists());
 
-    let result = sandbox.text("err");
-    let line = result.lines().find(|line| line.contains("K3S:")).expect("a line");
+    let log = sandbox.text("err");
+    let line = log.lines().find(|line| line.contains("K3S:")).expect("a line");
     let binary = sandbox.path("bin/k3s").display().to_string();
     let pid = child.id().to_string();
     for part in ["condition: enabled", &format!("binary {binary}"), "address 10.42.", &format!("pid {pid}")] {
@@ -371,7 +371,7 @@ fn a_further_server_joins_the_server_that_gossip_shows() {
 }
 
 #[test]
-fn a_server_says_so_in_gossip() {
+fn only_an_enabled_server_has_the_gossip_tag_of_k3s() {
     need!(kit::no_namespaces());
 
     let variables = [("NODE_BOOTSTRAP", "true"), ("NODE_K3S_ENABLED", "true")];

@@ -27,7 +27,7 @@ fn server(name: &str, token_file: &str) -> Sandbox {
 }
 
 /// Starts k3s, and returns the token that it gets.
-fn started(sandbox: &Sandbox) -> String {
+fn token_after_start(sandbox: &Sandbox) -> String {
     let result = sandbox.run(&["k3s"]);
     let token = sandbox.text(RUNTIME_TOKEN_FILE);
     assert_eq!(result.code, Some(0), "{}", result.err);
@@ -36,20 +36,20 @@ fn started(sandbox: &Sandbox) -> String {
 }
 
 #[test]
-fn the_token_file_counts_as_editors_and_k3s_write_it() {
+fn the_token_file_may_have_a_bom_crlf_or_the_full_k3s_format() {
     need!(kit::no_namespaces());
 
     let sandbox = server("token-file", &format!("/{TOKEN_FILE}"));
     let full = format!("K10{}::server:s3cret-3\n", "ab".repeat(32));
     for (text, token) in [("s3cret-1", "s3cret-1"), ("\u{feff}s3cret-2\r\n", "s3cret-2"), (&full, "s3cret-3")] {
         sandbox.write(TOKEN_FILE, text);
-        assert_eq!(started(&sandbox), token);
+        assert_eq!(token_after_start(&sandbox), token);
     }
 
     fs::remove_file(sandbox.path(TOKEN_FILE)).expect("removed");
     sandbox.write("var/lib/cluster-os/mounted", "s3cret-4\n");
     symlink("mounted", sandbox.path(TOKEN_FILE)).expect("a link");
-    assert_eq!(started(&sandbox), "s3cret-4");
+    assert_eq!(token_after_start(&sandbox), "s3cret-4");
 }
 
 #[test]
@@ -90,19 +90,19 @@ fn a_token_file_that_cannot_be_used_stops_only_k3s() {
 fn a_pinned_token_outlasts_the_cluster_key_and_reaches_a_new_node() {
     need!(kit::no_namespaces());
     let mut sandbox = server("token-pinned", "");
-    let old = started(&sandbox);
+    let old = token_after_start(&sandbox);
     sandbox.set("CLUSTER_AUTH_KEY", "Hx4dHBsaGRgXFhUUExIREA8ODQwLCgkIBwYFBAMCAQA=");
     assert_eq!(sandbox.run(&["init"]).code, Some(0));
-    assert_ne!(started(&sandbox), old);
+    assert_ne!(token_after_start(&sandbox), old);
     sandbox.write(TOKEN_FILE, &old);
     sandbox.write(YAML, &format!("k3s:\n  token_file: /{TOKEN_FILE}\n"));
-    assert_eq!(started(&sandbox), old);
+    assert_eq!(token_after_start(&sandbox), old);
 
     let variables = sandbox.run(&["invite", "--env"]).out;
     let variables: Vec<_> = variables.lines().filter_map(|line| line.split_once('=')).collect();
     let new = Sandbox::new("token-invited", &variables);
     new.write("run/cluster-os/peers.json", &peers("10.42.0.7"));
-    assert_eq!(started(&new), old);
+    assert_eq!(token_after_start(&new), old);
 }
 
 #[test]

@@ -42,7 +42,8 @@ fn refusal(sandbox: &mut Sandbox, version: &str, settings: &str) -> Option<Strin
 
     let result = sandbox.run(&["k3s"]);
     let error = result.err.lines().last().unwrap_or_default();
-    sandbox.text("environment").is_empty().then(|| format!("{} {error}", result.code.expect("an exit code")))
+    let has_run = !sandbox.text("environment").is_empty();
+    if has_run { None } else { Some(format!("{} {error}", result.code.expect("an exit code"))) }
 }
 
 /// Checks that both the start and `config` refuse a change.

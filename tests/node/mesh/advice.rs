@@ -169,7 +169,8 @@ fn the_status_says_why_the_node_has_not_come_up() {
     let taken = node.namespace.enter(|| UdpSocket::bind("0.0.0.0:51820")).expect("the port");
     assert_status_names("wg0", "UDP port 51820 is taken");
 
-    drop((taken, node.run(&["wg0", "--down"])));
+    drop(node.run(&["wg0", "--down"]));
+    drop(taken);
     node.namespace.run(&format!("ip link add {} type veth peer name lan", node.interface));
     assert_status_names("wg0", "choose another name with networking.interface");
 

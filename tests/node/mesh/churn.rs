@@ -114,16 +114,16 @@ impl Fleet {
     #[track_caller]
     fn wait_for_full_mesh(&mut self) -> Duration {
         let began = Instant::now();
-        let mut all = None;
+        let mut addresses = None;
         let is_agreed = within(EVENTUALLY, || {
             self.supervise();
-            all = if gossip_agrees(&self.running_nodes()) { agreed(&self.running_nodes()) } else { None };
-            all.is_some()
+            addresses = if gossip_agrees(&self.running_nodes()) { agreed(&self.running_nodes()) } else { None };
+            addresses.is_some()
         });
         assert!(is_agreed, "not all know all: {}", unknown_peers(&self.running_nodes()));
         connected(&self.running_nodes());
         let took = began.elapsed();
-        for (slot, address) in self.slots.iter_mut().zip(all.expect("addresses")) {
+        for (slot, address) in self.slots.iter_mut().zip(addresses.expect("addresses")) {
             slot.running.as_mut().expect("it is there").node.address = address.parse().expect("an address");
         }
         took
@@ -158,7 +158,7 @@ impl Fleet {
             }
             Fault::KillGossip => slot.running.as_mut().expect("it runs").restart_gossip(),
             Fault::KillAgent => slot.running.as_mut().expect("it runs").restart_agent(),
-            Fault::Cut | Fault::Lose => self.rule(),
+            Fault::Cut | Fault::Lose => self.apply_network_faults(),
             Fault::Roam => {
                 let mut running = slot.running.take().expect("it runs");
                 self.replug(at, &running.node);
@@ -191,7 +191,7 @@ impl Fleet {
         }
         self.supervise();
         if had_network_fault {
-            self.rule();
+            self.apply_network_faults();
         }
     }
 
@@ -202,7 +202,7 @@ impl Fleet {
     }
 
     /// Sets the router's firewall rules for the current faults.
-    fn rule(&self) {
+    fn apply_network_faults(&self) {
         let mut rules = String::new();
         for slot in &self.slots {
             let address = Router::address(slot.port);
@@ -247,17 +247,17 @@ fn gossip_agrees(running_nodes: &[&RunningNode]) -> bool {
 fn unknown_peers(running_nodes: &[&RunningNode]) -> String {
     let mut text = String::new();
     for running in running_nodes {
-        let describe_if_unknown = |other: &&&RunningNode| {
+        let describe_if_unknown = |other: &RunningNode| {
             let name = &other.node.interface;
             let at = own(other);
             let report = report(running);
             let mut all = report["peers"].as_array().into_iter().flatten();
             let seen = all.find(|peer| peer["name"] == name.as_str()).cloned().unwrap_or_default();
             let known = seen["verified"] == true && seen["address"] == at.as_str();
-            (!known).then(|| format!("{name} at {at:?}: {seen}"))
+            if known { None } else { Some(format!("{name} at {at:?}: {seen}")) }
         };
         let others = running_nodes.iter().filter(|other| other.node.interface != running.node.interface);
-        let unknown: Vec<String> = others.filter_map(|other| describe_if_unknown(&other)).collect();
+        let unknown: Vec<String> = others.copied().filter_map(describe_if_unknown).collect();
         if !unknown.is_empty() {
             let gossip = kit::read(running.node.root.join("gossip.log")).unwrap_or_default();
             let name = &running.node.interface;

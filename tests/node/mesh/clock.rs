@@ -82,8 +82,8 @@ fn a_node_whose_clock_is_a_day_back_is_connected_within_ten_seconds() {
     initiate_session(&two.node, &one.node);
 
     let text = kit::read(clock_file(&two.node)).expect("the time is kept");
-    let ahead: u64 = text.trim().parse().expect("seconds");
-    assert!(now() - ahead < 600, "{text}");
+    let saved_time: u64 = text.trim().parse().expect("seconds");
+    assert!(now() - saved_time < 600, "{text}");
     let recreations = || one.log().matches("is recreated: it was dead, or its host has rebooted").count();
 
     // The clock of the whole machine is a day behind, and the boot id is unchanged.
@@ -117,7 +117,7 @@ fn a_node_whose_clock_is_a_day_back_is_connected_within_ten_seconds() {
     fs::write(clock_file(&two.node), text).expect("the time");
     let node = two.end();
     let log = node.up().0.log();
-    assert!(now() >= ahead, "{} {ahead}", now());
+    assert!(now() >= saved_time, "{} {saved_time}", now());
     let message = "node-agent: info: the clock was behind: it is set forward from ";
     assert!(log.starts_with(message), "{log}");
     assert!(log.contains(", when this node was up last\n"), "{log}");
@@ -150,7 +150,7 @@ fn a_node_that_runs_while_its_clock_is_a_day_back_is_connected_within_ten_second
 
 /// Tags: host
 #[test]
-fn a_host_that_starts_anew_is_reached_in_user_space_too() {
+fn a_rebooted_host_is_reached_with_user_space_wireguard_too() {
     need!(no_wireguard());
     let (one, two) = pair();
     let mut node = two.end();
@@ -164,7 +164,7 @@ fn a_host_that_starts_anew_is_reached_in_user_space_too() {
 
 /// Tags: host
 #[test]
-fn a_time_that_cannot_be_believed_is_said_and_one_of_a_host_is_the_hosts() {
+fn an_invalid_saved_time_is_a_warning_and_a_container_never_sets_the_clock() {
     need!(no_wireguard());
 
     // Starts a container's node with this saved time, and returns its warning, if any.
@@ -228,9 +228,9 @@ fn a_peer_whose_clock_is_hours_ahead_is_a_warning_in_the_status() {
         asking.set_read_timeout(Some(Duration::from_secs(1))).expect("a timeout");
         let before = now();
         let sent = asking.send_to(&clocks::request([7; 8]), (one.node.address, clocks::PORT));
-        let reply =
-            sent.and_then(|_| asking.recv(&mut buffer)).ok().and_then(|length| clocks::parse_reply(&buffer[..length]));
-        reply.is_some_and(|(nonce, reading)| nonce == [7; 8] && (before..=now()).contains(&(reading.unix_ms / 1000)))
+        let Ok(length) = sent.and_then(|_| asking.recv(&mut buffer)) else { return false };
+        let Some((nonce, reading)) = clocks::parse_reply(&buffer[..length]) else { return false };
+        nonce == [7; 8] && (before..=now()).contains(&(reading.unix_ms / 1000))
     });
 
     let is_done = AtomicBool::new(false);

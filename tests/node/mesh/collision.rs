@@ -76,19 +76,20 @@ pub fn agreed(running_nodes: &[&RunningNode]) -> Option<Vec<String>> {
     // Each node lists every other one as verified, and at the address that the other reports for itself.
     let all_agree = running_nodes.iter().all(|running| {
         let report = report(running);
-        running_nodes.iter().zip(&all).filter(|(other, _)| other.node.interface != running.node.interface).all(
-            |(other, at)| {
-                let peers = report["peers"].as_array().into_iter().flatten();
-                peers
-                    .filter(|peer| peer["name"] == other.node.interface.as_str())
-                    .any(|peer| peer["verified"] == true && peer["address"] == at.as_str())
-            },
-        )
+        let lists_at = |other: &RunningNode, at: &str| {
+            let peers = report["peers"].as_array().into_iter().flatten();
+            peers
+                .filter(|peer| peer["name"] == other.node.interface.as_str())
+                .any(|peer| peer["verified"] == true && peer["address"] == at)
+        };
+        let mut others =
+            running_nodes.iter().zip(&all).filter(|(other, _)| other.node.interface != running.node.interface);
+        others.all(|(other, at)| lists_at(other, at))
     });
     (all_differ && all_agree).then_some(all)
 }
 
-fn each(running_nodes: &[RunningNode]) -> Vec<&RunningNode> {
+fn as_refs(running_nodes: &[RunningNode]) -> Vec<&RunningNode> {
     running_nodes.iter().collect()
 }
 
@@ -109,7 +110,7 @@ fn sees(running: &RunningNode, count: usize) -> bool {
 }
 
 #[test]
-fn three_that_have_one_address_settle_it_and_remember() {
+fn three_nodes_resolve_an_address_collision_and_keep_the_result_after_a_crash() {
     need!(no_wireguard());
     settled_and_remembered();
 }
@@ -153,7 +154,7 @@ fn settled_and_remembered() -> Duration {
 
     let mut settled = None;
     let holds = within(EVENTUALLY, || {
-        settled = agreed(&each(&running_nodes));
+        settled = agreed(&as_refs(&running_nodes));
         settled.is_some()
     });
     let took = met.elapsed();
@@ -169,8 +170,8 @@ fn settled_and_remembered() -> Duration {
     let again: Vec<RunningNode> = nodes.into_iter().zip(1..).map(|(node, number)| start_node(node, number)).collect();
     join(&again[0], 3);
     join(&again[1], 3);
-    wait_until("all know each other again", EVENTUALLY, || agreed(&each(&again)).is_some());
-    assert_eq!(agreed(&each(&again)), Some(settled));
+    wait_until("all know each other again", EVENTUALLY, || agreed(&as_refs(&again)).is_some());
+    assert_eq!(agreed(&as_refs(&again)), Some(settled));
     for running in &again {
         assert!(!running.log().contains("another node has this node's mesh address"), "{}", running.log());
     }
@@ -180,7 +181,7 @@ fn settled_and_remembered() -> Duration {
 /// Of two nodes with the same address one has to move. Its IPv6 connections continue, since that address depends only
 /// on its id. The other node keeps all connections.
 #[test]
-fn traffic_goes_on_while_one_of_two_moves() {
+fn traffic_continues_while_an_address_collision_is_resolved() {
     need!(no_wireguard());
     for smaller_first in [true, false] {
         moves_under_traffic(smaller_first);
@@ -219,8 +220,8 @@ fn moves_under_traffic(smaller_first: bool) {
     let by_address = Traffic::by(third, first, |running| own_address(running, "address"));
 
     join(second, 1);
-    wait_until("all agree on the address of each node", EVENTUALLY, || agreed(&each(&running_nodes)).is_some());
-    connected(&each(&running_nodes));
+    wait_until("all agree on the address of each node", EVENTUALLY, || agreed(&as_refs(&running_nodes)).is_some());
+    connected(&as_refs(&running_nodes));
     let late = Traffic::by(second, first, ula);
 
     let moved = own(first) != shared.to_string();

@@ -58,7 +58,10 @@ fn an_expulsion_holds_if_its_statement_is_damaged_on_all_nodes() {
     let mut cluster = Cluster::new(3);
     cluster.expel(1, 3);
     cluster.converge(&[1, 2], &[3]);
-    for (number, node) in [1, 2].map(|number| (number, damage(&mut cluster, number, change_barriers))) {
+
+    // Both nodes are off and damaged before either starts again.
+    let damaged = [1, 2].map(|number| (number, damage(&mut cluster, number, change_barriers)));
+    for (number, node) in damaged {
         cluster.power_on(number, node);
     }
     cluster.converge(&[1, 2], &[3]);

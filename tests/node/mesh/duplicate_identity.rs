@@ -23,7 +23,7 @@ fn await_reason(running: &RunningNode, name: &str, text: &str) {
 }
 
 #[test]
-fn a_copied_disk_is_named_on_every_node_and_takes_no_tunnel_that_lives() {
+fn a_copied_disk_is_reported_on_every_node_and_takes_over_no_live_tunnel() {
     need!(no_wireguard());
 
     let router = Router::new();

@@ -33,14 +33,17 @@ fn visit(cluster: &Cluster, number: u8) {
     let mut node = Node::new();
     node.ephemeral = "true";
     node.join = "198.51.100.6";
-    PLUGGING.lock().map(|_guard| cluster.router.plug(&node.namespace, number)).expect("no node has failed");
+    {
+        let _guard = PLUGGING.lock().expect("no node has failed");
+        cluster.router.plug(&node.namespace, number);
+    }
     let running = RunningNode::start(node, &Router::address(number).to_string());
 
     let name = running.node.interface.clone();
     // The text by which membership.json lists the node as a member.
-    let id = || peer(&cluster[1], &name)["node_id"].as_str().map(|id| format!("\"{id}\":{{\"number\""));
-    let has_mark = |at, mark: &str| stored(cluster, at).contains(mark);
-    wait_until("it is a member", EVENTUALLY, || id().is_some_and(|mark| has_mark(1, &mark) && has_mark(2, &mark)));
+    let member_entry = || peer(&cluster[1], &name)["node_id"].as_str().map(|id| format!("\"{id}\":{{\"number\""));
+    let both_store = |entry: &str| stored(cluster, 1).contains(entry) && stored(cluster, 2).contains(entry);
+    wait_until("it is a member", EVENTUALLY, || member_entry().is_some_and(|entry| both_store(&entry)));
 
     let _node = running.shut_down();
     cluster.router.unplug(number);

@@ -22,14 +22,14 @@ fn state_file(running: &RunningNode, file: &str) -> String {
 }
 
 /// Runs `node-agent expel`. Returns its exit code, its output and its errors.
-fn expelled(by: &RunningNode, name: &str) -> (Option<i32>, Value, String) {
+fn expel(by: &RunningNode, name: &str) -> (Option<i32>, Value, String) {
     let (code, out, err) = by.cli(&["expel", name, "--json"]);
     (code, serde_json::from_str(&out).unwrap_or_default(), err)
 }
 
 /// Runs `node-agent expel` on a k3s server with a fake API, and returns its output. The API records its requests, and
 /// fails unless `code` is 0. The command must exit with `code` too.
-fn expelled_from_k3s(by: &RunningNode, name: &str, code: i32) -> Value {
+fn expel_with_k3s(by: &RunningNode, name: &str, code: i32) -> Value {
     let [program, credentials] = ["bin/k3s", "etc/rancher/k3s/k3s.yaml"].map(|file| by.node.root.join(file));
     for file in [&program, &credentials] {
         fs::create_dir_all(file.parent().expect("a directory")).expect("a directory");
@@ -71,14 +71,14 @@ fn a_stolen_node_is_out_for_good() {
     for (name, why) in
         [(&names[0], "it is this node; "), (&"absent".to_owned(), "no member has had that name or node id; ")]
     {
-        let (code, _, err) = expelled(&running_nodes[0], name);
+        let (code, _, err) = expel(&running_nodes[0], name);
         assert_eq!(code, Some(1), "{err}");
         assert!(err.starts_with(&format!("node-agent: error: unable to expel {name}: {why}")), "{err}");
     }
     assert_eq!(state_file(&running_nodes[0], "keyring"), old);
 
-    assert_eq!(expelled_from_k3s(&running_nodes[0], &names[2], 1)["kubernetes"], "by hand");
-    let done = expelled_from_k3s(&running_nodes[0], &names[2], 0);
+    assert_eq!(expel_with_k3s(&running_nodes[0], &names[2], 1)["kubernetes"], "by hand");
+    let done = expel_with_k3s(&running_nodes[0], &names[2], 0);
     assert_eq!(done["kubernetes"], "deleted");
     assert_eq!(
         (&done["k3s"]["holds"][0]["what"], &done["k3s"]["api_port"]),
@@ -161,7 +161,7 @@ fn the_address_of_a_node_that_was_expelled_is_not_asked_any_more() {
     let seed = "192.0.2.2:7946\n";
     wait_until("its address is kept", SETTLE_TIMEOUT, || state_file(&one, "seeds") == seed);
 
-    let (code, _, err) = expelled(&one, &two.node.interface);
+    let (code, _, err) = expel(&one, &two.node.interface);
     assert_eq!(code, Some(0), "{err}");
 
     // No other node is left. The last known addresses are kept, except that of the expelled node.

@@ -59,19 +59,20 @@ fn skip_reason() -> Option<String> {
 fn ours_beside_wg_and_wg_quick() {
     need!(skip_reason());
 
-    let rounds = env_or("BENCH_ROUNDS", "1");
-    let mut rounds =
-        rounds.split_whitespace().map(|count| count.parse::<usize>().expect("BENCH_ROUNDS is a list of numbers"));
-    let mut count = 1;
+    let rounds_text = env_or("BENCH_ROUNDS", "1");
+    let mut rounds_by_size =
+        rounds_text.split_whitespace().map(|count| count.parse::<usize>().expect("BENCH_ROUNDS is a list of numbers"));
+    let mut rounds = 1;
 
     // The test harness may have left its line unfinished.
     eprintln!();
     for size in env_or("BENCH_PEERS", "8").split_whitespace() {
         let peers = many(size.parse().expect("BENCH_PEERS is a list of numbers"));
         let mut outcomes: BTreeMap<&str, Vec<[Duration; 7]>> = BTreeMap::new();
-        count = rounds.next().unwrap_or(count);
+        // A size without a number of its own keeps that of the previous size.
+        rounds = rounds_by_size.next().unwrap_or(rounds);
 
-        for round in 0..count {
+        for round in 0..rounds {
             // The order of the tools rotates from round to round.
             for turn in 0..TOOLS.len() {
                 let (name, trial) = TOOLS[(round + turn) % TOOLS.len()];

@@ -70,7 +70,8 @@ fn every_kind_reaches_status_nodes_metrics_and_a_post() {
             // find.
             appliance_status::update(&Paths::new(faulty.path("")), |it| it.problems.clone_from(&all)).expect("a file");
             let is_posted = |it: &Finding| !site.receiver.posts(&format!("{it}\n")).is_empty();
-            if !all.iter().all(|it| is_posted(it) == why_not_posted(&it.kind).is_none()) {
+            let should_be_posted = |it: &Finding| why_not_posted(&it.kind).is_none();
+            if all.iter().any(|it| is_posted(it) != should_be_posted(it)) {
                 return false;
             }
 

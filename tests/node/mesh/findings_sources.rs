@@ -104,8 +104,8 @@ fn a_reboot_is_no_crash_and_keeps_a_failed_job_and_a_read_only_disk_hides_nothin
     let job = "[unit.backup]\ntype = 'oneshot'\nexec = ['test', '-e', '/var/works']\nschedule = '0 0 29 2 *'";
     let node = site.plan(1).container().units(job).start();
     let kill_agent = || {
-        let pid = "initctl status --json node-agent";
-        let status: serde_json::Value = serde_json::from_str(&node.shell(pid).1).expect("a status");
+        let command = "initctl status --json node-agent";
+        let status: serde_json::Value = serde_json::from_str(&node.shell(command).1).expect("a status");
         let units = status["units"].as_array().expect("units");
         let agent = units.iter().find(|unit| unit["name"] == "node-agent").expect("the agent");
         node.run(&format!("kill -KILL {} && rm /run/cluster-os/peers.json", agent["pid"]));
@@ -181,17 +181,20 @@ fn a_machine_that_has_left_sends_nothing_and_the_new_key_ends_the_leak() {
     }
 
     // Counts the requests to the URLs of the machine `home`, or to all other URLs.
-    let count = |is_home| site.receiver.requests().iter().filter(|(head, _)| head.contains("/home") == is_home).count();
-    let of_others = count(false);
+    let count_requests =
+        |is_home| site.receiver.requests().iter().filter(|(head, _)| head.contains("/home") == is_home).count();
+    let home_requests = || count_requests(true);
+    let other_requests = || count_requests(false);
+    let of_others = other_requests();
     shows(home, "repair stick");
     set_key(home, home.run("node-agent invite --env | sed -n 's/^CLUSTER_AUTH_KEY=//p'").trim());
     lacks(home, "repair stick");
 
     // Four more requests of the remaining machine show that enough time has passed for the others to send theirs.
-    let of_home = count(true);
-    eventually("the cluster's own requests", || count(true) >= of_home + 4);
-    assert_eq!(count(false), of_others);
+    let of_home = home_requests();
+    eventually("the cluster's own requests", || home_requests() >= of_home + 4);
+    assert_eq!(other_requests(), of_others);
 
     by_node_yaml.run(&format!("rm {STATE}/alert-urls.json"));
-    eventually("the kept URLs are used", || count(false) > of_others);
+    eventually("the kept URLs are used", || other_requests() > of_others);
 }

@@ -480,9 +480,9 @@ fn the_tables_are_restored_after_every_change_and_removed_with_the_interface() {
     need!(no_firewall());
     let (mut running, neighbour) = start_node("firewall: {allow: [22, 30000-32767]}\n");
     let host = &running.node.namespace;
-    let whole = tables(host);
-    assert!(whole.contains("udp dport 8472 drop"), "{whole}");
-    assert!(whole.contains("table arp clusteros"), "{whole}");
+    let original = tables(host);
+    assert!(original.contains("udp dport 8472 drop"), "{original}");
+    assert!(original.contains("table arp clusteros"), "{original}");
 
     let flood = "for n in $(seq 3000); do echo \"add rule ip other c tcp dport $n accept\"; done";
     for change in [
@@ -507,7 +507,7 @@ fn the_tables_are_restored_after_every_change_and_removed_with_the_interface() {
         ),
     ] {
         sh(host, change);
-        wait_until(change, SOON, || tables(host) == whole);
+        wait_until(change, SOON, || tables(host) == original);
     }
 
     assert!(!arrives(&neighbour, at(running.node.address, 9), host));
@@ -531,7 +531,7 @@ fn the_tables_are_restored_after_every_change_and_removed_with_the_interface() {
     sh(&running.node.namespace, "nft flush chain inet clusteros prerouting");
     assert_eq!(firewall_status(&running)["mesh"], "open");
     running.restart_agent();
-    wait_until("a new agent restores the tables", SETTLE_TIMEOUT, || tables(&running.node.namespace) == whole);
+    wait_until("a new agent restores the tables", SETTLE_TIMEOUT, || tables(&running.node.namespace) == original);
 }
 
 #[test]
@@ -560,9 +560,9 @@ fn a_neighbour_cannot_slip_through_a_restart() {
             running.restart_agent();
             wait_until("a report", EVENTUALLY, || running.node.root.join("run/cluster-os/peers.json").exists());
             let mut stop = running.node.command(&["wg0", "--down"]);
-            assert!(
-                running.node.namespace.enter(|| stop.env("CLUSTEROS_STOP", "restart").status()).expect("wg0").success()
-            );
+            stop.env("CLUSTEROS_STOP", "restart");
+            let status = running.node.namespace.enter(|| stop.status()).expect("wg0");
+            assert!(status.success());
             links.push(running.node.up());
         }
         done.store(true, Ordering::Relaxed);
@@ -577,7 +577,7 @@ fn a_neighbour_cannot_slip_through_a_restart() {
 }
 
 #[test]
-fn false_removes_the_tables() {
+fn disabling_the_firewall_removes_the_tables() {
     need!(no_firewall());
     let (mut running, neighbour) = start_node("");
     assert_eq!(firewall_status(&running)["mesh"], "closed");

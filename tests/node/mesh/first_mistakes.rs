@@ -154,6 +154,7 @@ fn has_no_finding(machine: &Machine) -> bool {
     status.is_ok_and(|status| status["findings"].is_null())
 }
 
+/// Adds a newcomer with the mistake to two good nodes, checks the status of all three, and corrects the mistake.
 fn check((mistake, cause, notice): Case) {
     let site = Site::new();
     let [first, second] = containers(&site);

@@ -22,14 +22,14 @@ use kit::{EVENTUALLY, wait_until};
 /// An address in the default network of Services.
 const SERVICE: (Ipv4Addr, u16) = (Ipv4Addr::new(10, 43, 0, 10), 5353);
 
-fn laptop(cluster: &Cluster, file: &str) -> Laptop {
+fn start_laptop(cluster: &Cluster, file: &str) -> Laptop {
     let laptop = Laptop::new();
     cluster.router.plug(&laptop.namespace, 20);
     laptop.up(file);
     laptop
 }
 
-fn list(cluster: &Cluster, number: u8) -> Value {
+fn guest_list(cluster: &Cluster, number: u8) -> Value {
     serde_json::from_str(&cluster.run(number, &["guest", "list", "--json"])).expect("JSON")
 }
 
@@ -38,6 +38,7 @@ fn admitted(cluster: &Cluster, number: u8) -> usize {
     cluster[number].node.dump().peers.iter().filter(|peer| !peer.psk.is_some()).count()
 }
 
+/// A guest reaches the mesh addresses, but not the ports of gossip and VXLAN, and Services only with `--services`.
 #[test]
 fn a_guest_reaches_the_nodes_and_nothing_of_their_own() {
     need!(no_laptop().or_else(no_firewall));
@@ -45,9 +46,8 @@ fn a_guest_reaches_the_nodes_and_nothing_of_their_own() {
     let file = cluster.run(1, &["guest", "add", "laptop"]);
     assert!(!file.contains(&cluster.keyring(1)[0]), "{file}");
     assert!(!file.contains("PresharedKey"), "{file}");
-    // The guest asks for more than its file gives it.
-    // The wider networks include those of the Services, and the host address of node 2.
-    let laptop = laptop(&cluster, &file.replace("10.42.0.0/16", "10.42.0.0/15, 198.51.100.10/32"));
+    // The guest widens the networks in its file, so that they include the Services and the host address of node 2.
+    let laptop = start_laptop(&cluster, &file.replace("10.42.0.0/16", "10.42.0.0/15, 198.51.100.10/32"));
     cluster.add(Node::new(), Gossip::Ours);
     cluster.join(2, 1);
     let gateway = &cluster[1].node;
@@ -73,7 +73,7 @@ fn a_guest_reaches_the_nodes_and_nothing_of_their_own() {
     assert!(!laptop.delivers((Router::address(2), 9), &later.namespace));
 
     wait_until("another node shows the handshake", CONVERGENCE, || {
-        list(&cluster, 2)["guests"][0]["handshake"].is_u64()
+        guest_list(&cluster, 2)["guests"][0]["handshake"].is_u64()
     });
     let hosts = cluster.run(2, &["guest", "hosts"]);
     assert!(hosts.contains(&format!("\n{}\t{}.mesh\n", gateway.address, gateway.interface)), "{hosts}");
@@ -100,12 +100,12 @@ fn a_guest_survives_changes_of_the_cluster_until_it_is_removed() {
     let mut cluster = Cluster::new(3);
     // The guest's file lists only the nodes that have answered.
     let is_complete = |list: Value| list["waiting"] == json!([]) && list["away"] == json!([]);
-    wait_until("all nodes answer", EVENTUALLY, || is_complete(list(&cluster, 1)));
+    wait_until("all nodes answer", EVENTUALLY, || is_complete(guest_list(&cluster, 1)));
     let file = cluster.run(1, &["guest", "add", "laptop"]);
     let mistake = cluster.refused(3, &["guest", "add", "phone", "--endpoint", &Router::address(1).to_string()]);
     assert!(mistake.contains(&format!("not to this node; add --via {}", cluster.name(1))), "{mistake}");
     cluster.run(3, &["guest", "add", "phone"]);
-    let laptop = laptop(&cluster, &file);
+    let laptop = start_laptop(&cluster, &file);
 
     wait_until("the second node has both", CONVERGENCE, || admitted(&cluster, 2) == 2);
     let name = cluster.name(3).to_owned();
@@ -119,12 +119,13 @@ fn a_guest_survives_changes_of_the_cluster_until_it_is_removed() {
 
     // The owner gets in while the gateway is down, and removes a guest.
     let gateway = cluster.power_off(1);
-    wait_until("the gateway is away", EVENTUALLY, || list(&cluster, 2)["away"] == json!([gateway.interface]));
+    wait_until("the gateway is away", EVENTUALLY, || guest_list(&cluster, 2)["away"] == json!([gateway.interface]));
     assert!(laptop.reaches(&cluster[2].node));
     assert!(cluster.run(2, &["guest", "remove", "phone"]).contains("\naway: "));
     cluster.power_on(1, gateway);
     wait_until("it has only the laptop", CONVERGENCE, || {
-        list(&cluster, 1)["guests"].as_array().is_some_and(|guests| guests.len() == 1) && admitted(&cluster, 1) == 1
+        guest_list(&cluster, 1)["guests"].as_array().is_some_and(|guests| guests.len() == 1)
+            && admitted(&cluster, 1) == 1
     });
     assert!(laptop.reaches(&cluster[1].node));
 }
@@ -146,13 +147,13 @@ fn a_guest_whose_gateway_is_gone_is_reported_and_the_advice_renews_it() {
     let advice = list.split('\'').find_map(|part| part.strip_prefix("node-agent ")).expect("a command");
     let new = cluster.run(2, &advice.split(' ').collect::<Vec<_>>());
     let private = file.lines().find(|line| line.starts_with("PrivateKey = ")).expect("a private key");
-    assert!(laptop(&cluster, &new.replace("# PrivateKey =", private)).reaches(&cluster[2].node));
+    assert!(start_laptop(&cluster, &new.replace("# PrivateKey =", private)).reaches(&cluster[2].node));
     assert!(!cluster.run(2, &["guest", "list"]).contains("review"));
 }
 
 /// The agent checks the device at each link event, and turns forwarding on at each check.
 #[test]
-fn forwarding_that_is_on_causes_no_link_event() {
+fn enabling_forwarding_again_causes_no_link_event() {
     need!(no_network());
     let node = Node::new();
     let settings = Settings { interface: "lo".to_owned(), ..node.stranger() };

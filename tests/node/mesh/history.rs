@@ -27,12 +27,12 @@ fn expelled(cluster: &Cluster, number: u8) -> String {
 #[track_caller]
 pub fn compact(cluster: &Cluster, number: u8) {
     let bytes = || fs::metadata(cluster.path(number, "membership.json")).expect("the record").len();
-    let shrinks = |_| {
+    let rotation_compacts = |_| {
         let before = bytes();
         cluster.run(number, &["keys", "rotate", "--force"]);
         bytes() < before / 2
     };
-    assert!((0..20).any(shrinks), "{}", cluster[number].log());
+    assert!((0..20).any(rotation_compacts), "{}", cluster[number].log());
 }
 
 #[test]

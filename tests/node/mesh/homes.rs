@@ -43,7 +43,8 @@ impl TwoHomes {
         let start = |(home, number): (&Home, u8)| {
             let node = home.start(Node::new(), number, SERVER);
             // A router keeps WireGuard's port only for the node that sends first.
-            if number == 10 && count > 1 {
+            let is_first_of_several = number == 10 && count > 1;
+            if is_first_of_several {
                 takes_path(&node, &server, None);
             }
             node
@@ -86,7 +87,9 @@ pub fn eventually(what: &str, nodes: &[&RunningNode], mut holds: impl FnMut() ->
     let started = Instant::now();
     let held = within(PATH_TIMEOUT, || {
         let held = holds();
-        sleep(Duration::from_millis(if held { 0 } else { 200 }));
+        if !held {
+            sleep(Duration::from_millis(200));
+        }
         held
     });
     if started.elapsed().as_secs() > 0 {

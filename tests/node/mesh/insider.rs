@@ -20,15 +20,15 @@ type Tags = BTreeMap<String, String>;
 
 /// Starts three connected nodes; the first one is the victim.
 pub fn three(router: &Router, victim: Node) -> [RunningNode; 3] {
-    let mut nodes = [Some(victim), None, None].into_iter();
+    let mut victim = Some(victim);
     let nodes = [1, 2, 3].map(|number| {
-        let node = nodes.next().flatten().unwrap_or_else(Node::new);
+        let node = victim.take().unwrap_or_else(Node::new);
         router.plug(&node.namespace, number);
         RunningNode::start(node, &Router::address(number).to_string())
     });
-    let victim = Router::address(1).to_string();
+    let seed = Router::address(1).to_string();
     for node in &nodes[1..] {
-        let result = node.cli(&["join", &victim]);
+        let result = node.cli(&["join", &seed]);
         assert_eq!(result.0, Some(0), "{result:?}");
     }
     connected(&nodes.iter().collect::<Vec<_>>());
@@ -89,18 +89,19 @@ struct Attempt {
     others: &'static str,
 }
 
+impl Attempt {
+    /// An attempt for which the victim and the other nodes must report the same reason.
+    fn with_one_reason(name: &'static str, tags: Tags, reason: &'static str) -> Attempt {
+        Attempt { name, tags, victim: reason, others: reason }
+    }
+}
+
 /// All members that must be refused.
 fn attempts(victim: &RunningNode) -> Vec<Attempt> {
     let copied = tags(victim);
     let id: NodeId = copied["id"].parse().expect("an id");
     let mut seed = 0;
     let mut attempts = Vec::new();
-
-    let mut add = |name, tags, victim, others| attempts.push(Attempt { name, tags, victim, others });
-    // Adds an attempt for which the victim and the other nodes must report the same reason.
-    let both = |add: &mut dyn FnMut(&'static str, Tags, &'static str, &'static str), name, tags, reason| {
-        add(name, tags, reason, reason);
-    };
 
     // The tags of a new identity, whose id is smaller or larger than the victim's, with a changed record.
     let mut forged_tags = |smaller: bool, name: &'static str, change: &dyn Fn(&mut Record)| {
@@ -110,47 +111,55 @@ fn attempts(victim: &RunningNode) -> Vec<Attempt> {
         record.tags(&identity, &keyring())
     };
 
-    both(&mut add, "copied", copied.clone(), "it carries the record of ");
+    attempts.push(Attempt::with_one_reason("copied", copied.clone(), "it carries the record of "));
 
     let mut altered = copied.clone();
     altered.insert("ip".to_owned(), "10.42.99.99".to_owned());
-    both(&mut add, "altered", altered, "its record was not signed by node ");
-    both(&mut add, "bare", Tags::new(), "it carries no signed record yet");
+    attempts.push(Attempt::with_one_reason("altered", altered, "its record was not signed by node "));
+    attempts.push(Attempt::with_one_reason("bare", Tags::new(), "it carries no signed record yet"));
 
     let mut unsigned = forged_tags(true, "unsigned", &|_| {});
     unsigned.remove("sig");
-    both(&mut add, "unsigned", unsigned, "its record has no tag \"sig\"");
+    attempts.push(Attempt::with_one_reason("unsigned", unsigned, "its record has no tag \"sig\""));
 
     let mut badly = forged_tags(true, "badly", &|_| {});
     badly.insert("sig".to_owned(), STANDARD_NO_PAD.encode([7; 64]));
-    both(&mut add, "badly", badly, "its record was not signed by node ");
+    attempts.push(Attempt::with_one_reason("badly", badly, "its record was not signed by node "));
 
     let mut foreign = forged_tags(true, "foreign", &|_| {});
     foreign.insert("mac".to_owned(), copied["mac"].clone());
-    both(&mut add, "foreign", foreign, "its record was not made with this cluster's key");
+    attempts.push(Attempt::with_one_reason("foreign", foreign, "its record was not made with this cluster's key"));
 
     let at: Ipv4Addr = victim.node.address;
     for (smaller, name) in [(true, "small-thief"), (false, "large-thief")] {
-        let tags = forged_tags(smaller, name, &|record| (record.address, record.settled) = (at, true));
-        add(name, tags, "is this node's own", "is held by member ");
+        let tags = forged_tags(smaller, name, &|record| {
+            record.address = at;
+            record.settled = true;
+        });
+        attempts.push(Attempt { name, tags, victim: "is this node's own", others: "is held by member " });
     }
 
     let stolen = victim.node.key;
     let tags = forged_tags(true, "key-thief", &|record| record.key = stolen);
-    add("key-thief", tags, "it carries this node's own identity", "its WireGuard key is held by member ");
+    attempts.push(Attempt {
+        name: "key-thief",
+        tags,
+        victim: "it carries this node's own identity",
+        others: "its WireGuard key is held by member ",
+    });
 
     let mut low = [0; 32];
     low[0] = 1;
     for (name, key) in [("zero", [0; 32]), ("low", low)] {
         let tags = forged_tags(true, name, &|record| record.key = WgKey(key));
-        both(&mut add, name, tags, "its WireGuard key is a zero or low-order point");
+        attempts.push(Attempt::with_one_reason(name, tags, "its WireGuard key is a zero or low-order point"));
     }
 
     let tags =
         forged_tags(true, "looped", &|record| record.endpoints = vec!["10.42.7.7:51820".parse().expect("an endpoint")]);
-    both(&mut add, "looped", tags, "its endpoint 10.42.7.7 is inside the mesh");
+    attempts.push(Attempt::with_one_reason("looped", tags, "its endpoint 10.42.7.7 is inside the mesh"));
     let tags = forged_tags(true, "outside", &|record| record.address = Ipv4Addr::new(10, 43, 0, 1));
-    both(&mut add, "outside", tags, "its mesh address 10.43.0.1 is no host of 10.42.0.0/16");
+    attempts.push(Attempt::with_one_reason("outside", tags, "its mesh address 10.43.0.1 is no host of 10.42.0.0/16"));
     attempts
 }
 

@@ -47,17 +47,17 @@ impl InvitedNode {
         let lines = own.lines().chain(variables.lines()).map(|line| line.split_once('=').expect("a variable"));
         let variables = lines.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
 
-        let mut guest = InvitedNode { processes: Vec::new(), node, variables };
-        guest.run(&["init"]);
-        let info: Value = serde_json::from_str(&guest.run(&["info", "--json"])).expect("JSON");
-        guest.node.address = info["address"].as_str().expect("an address").parse().expect("an address");
+        let mut invited = InvitedNode { processes: Vec::new(), node, variables };
+        invited.run(&["init"]);
+        let info: Value = serde_json::from_str(&invited.run(&["info", "--json"])).expect("JSON");
+        invited.node.address = info["address"].as_str().expect("an address").parse().expect("an address");
 
-        guest.spawn(guest.command(&["wg0"]));
-        let link = || block_on(async { Links::open()?.find(&guest.node.interface).await }).expect("links");
-        wait_until("the interface", EVENTUALLY, || guest.node.namespace.enter(link).is_some_and(|link| link.up));
-        guest.spawn(gossipd(&guest.node.root.join("run/cluster-os/serf.json")));
-        guest.spawn(guest.command(&["start"]));
-        guest
+        invited.spawn(invited.command(&["wg0"]));
+        let link = || block_on(async { Links::open()?.find(&invited.node.interface).await }).expect("links");
+        wait_until("the interface", EVENTUALLY, || invited.node.namespace.enter(link).is_some_and(|link| link.up));
+        invited.spawn(gossipd(&invited.node.root.join("run/cluster-os/serf.json")));
+        invited.spawn(invited.command(&["start"]));
+        invited
     }
 
     /// `node-agent` in a mount namespace of its own, which `node-agent k3s` changes.
@@ -135,8 +135,8 @@ fn after_a_rotation_an_invitation_joins_the_mesh_and_k3s() {
     assert_eq!(fourth.k3s(), ("agent".to_owned(), TOKEN.to_owned()));
 
     let join_key = variables.lines().find_map(|line| line.strip_prefix("CLUSTER_AUTH_KEY=")).expect("a key");
-    for guest in [&first, &third, &fourth] {
-        assert!([join_key, KEY, TOKEN].iter().all(|secret| !guest.text("log").contains(secret)));
+    for invited in [&first, &third, &fourth] {
+        assert!([join_key, KEY, TOKEN].iter().all(|secret| !invited.text("log").contains(secret)));
     }
     let dead = format!("{}:7000", Router::address(3));
     wait_until("an invitation without the dead node", EVENTUALLY, || !first.run(&["invite"]).contains(&dead));

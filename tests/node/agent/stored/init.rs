@@ -100,17 +100,17 @@ fn jobd_keeps_the_time_of_a_job() {
         return kit::skip::skip("jobd_keeps_the_time_of_a_job", "there are no user namespaces");
     }
 
-    let new = "[unit.new]\ntype = 'oneshot'\nschedule = '0 0 1 1 *'\ncatch-up = true\nexec = ['true']\n";
+    let new_job = "[unit.new]\ntype = 'oneshot'\nschedule = '0 0 1 1 *'\ncatch-up = true\nexec = ['true']\n";
     let mounts =
         "mount -t tmpfs run /run && mount --bind var/log /var/log && mount --bind var/lib /var/lib && exec \"$@\"";
-    let wait = "until grep -q ^new /var/lib/cluster-os/jobs; do sleep 0.05; done";
+    let wait_for_rewrite = "until grep -q ^new /var/lib/cluster-os/jobs; do sleep 0.05; done";
     for release in Release::since("0.1.0b") {
         let node = release.copy("jobs");
-        node.write("snapshot.toml", &(release.text("snapshot.toml") + new));
+        node.write("snapshot.toml", &(release.text("snapshot.toml") + new_job));
 
         let mut command = unshare();
         command.current_dir(&node.0).args(["sh", "-c", mounts, "sh", INIT, "--mode", "container", "--units"]);
-        command.arg(node.path("snapshot.toml")).args(["--", "timeout", "60", "sh", "-c", wait]);
+        command.arg(node.path("snapshot.toml")).args(["--", "timeout", "60", "sh", "-c", wait_for_rewrite]);
         let output = command.output().expect("unshare");
         assert!(output.status.success(), "{output:?}");
 

@@ -96,7 +96,7 @@ fn version(text: &str) -> Version {
 
 /// Reads the soak, and checks that no value is lost.
 #[track_caller]
-fn soak(paths: &Paths) -> Soak {
+fn read_soak(paths: &Paths) -> Soak {
     let record = soak_state::FILE.read(paths).expect("an intact file").expect("a file");
 
     // Only 0.3.0 has this field. Later releases decide by the number of failures alone.
@@ -109,7 +109,7 @@ fn soak(paths: &Paths) -> Soak {
 
 /// Reads the ledger, and checks that no value is lost.
 #[track_caller]
-fn ledger(paths: &Paths) -> Ledger {
+fn read_ledger(paths: &Paths) -> Ledger {
     let own = upgrade_state::ledger(paths);
     assert_keeps(&own, &json_at(&paths.upgrade_ledger())["state"]);
     own.ledger
@@ -118,7 +118,7 @@ fn ledger(paths: &Paths) -> Ledger {
 #[test]
 fn a_running_soak_keeps_the_time_that_it_has_run() {
     for release in Release::since("0.3.0") {
-        let soak = soak(&release.paths());
+        let soak = read_soak(&release.paths());
 
         let standing = soak.standing(&version("2"), Duration::from_secs(50), UnixTime::EPOCH);
 
@@ -129,7 +129,7 @@ fn a_running_soak_keeps_the_time_that_it_has_run() {
 #[test]
 fn a_failed_soak_keeps_its_fault() {
     for release in Release::since("0.3.0") {
-        let soak = soak(&release.paths_in("failed-soak"));
+        let soak = read_soak(&release.paths_in("failed-soak"));
 
         let Stage::Failed { late_fault, .. } = soak.stage else { panic!("{release:?}: {soak:?}") };
         assert_eq!(late_fault.as_deref(), Some("the unit sync keeps restarting: it exited with status 1"));
@@ -140,21 +140,21 @@ fn a_failed_soak_keeps_its_fault() {
 fn a_release_that_0_3_0_has_barred_gets_no_second_try() {
     let paths = Release("0.3.0").paths_in("failed-soak");
 
-    let standing = soak(&paths).standing(&version("1"), Duration::ZERO, UnixTime::EPOCH);
+    let standing = read_soak(&paths).standing(&version("1"), Duration::ZERO, UnixTime::EPOCH);
 
     assert_eq!(standing, None);
-    assert!(ledger(&paths).bars(&version("2")));
+    assert!(read_ledger(&paths).bars(&version("2")));
 }
 
 #[test]
 fn a_release_that_has_failed_once_gets_its_second_try_after_a_day() {
     for release in Release::since("0.4.0") {
         let paths = release.paths_in("failed-soak");
-        let soak = soak(&paths);
+        let soak = read_soak(&paths);
         let Stage::Failed { at, .. } = soak.stage else { panic!("{release:?}: {soak:?}") };
 
         let standing = |now| soak.standing(&version("1"), Duration::ZERO, now);
-        let ledger = ledger(&paths);
+        let ledger = read_ledger(&paths);
 
         assert_eq!(standing(at), Some(Standing::Suspended(version("2"))));
         assert_eq!(standing(at + RETRY_DELAY), Some(Standing::Retry(version("2"))));
@@ -166,7 +166,7 @@ fn a_release_that_has_failed_once_gets_its_second_try_after_a_day() {
 #[test]
 fn the_ledger_keeps_a_second_try_that_has_succeeded() {
     for release in Release::since("0.4.0") {
-        let ledger = ledger(&release.paths_in("second-try"));
+        let ledger = read_ledger(&release.paths_in("second-try"));
 
         let attempt = ledger.attempt().expect("an attempt");
         assert_eq!(attempt.serial, 2);

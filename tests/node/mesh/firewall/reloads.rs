@@ -87,12 +87,12 @@ fn during_a_load_a_restart_keeps_the_tables_and_a_stop_removes_them() {
     // Each interface is a rule in both tables, so their loads take a while.
     let trusted = Vec::from_iter((0..300).map(|number| format!("vm{number}"))).join(", ");
 
-    for (reason, stay) in [("restart", true), ("stop", false)] {
+    for (reason, are_kept) in [("restart", true), ("stop", false)] {
         let (running, _neighbour) = start_node(&format!("firewall: {{trust: [{trusted}]}}\n"));
         let node = &running.node;
         stop_in_a_load(&running);
-        let down = || node.command(&["wg0", "--down"]).env("CLUSTEROS_STOP", reason).spawn();
-        let mut down = Process(node.namespace.enter(down).expect("wg0"));
+        let spawn_down = || node.command(&["wg0", "--down"]).env("CLUSTEROS_STOP", reason).spawn();
+        let mut down = Process(node.namespace.enter(spawn_down).expect("wg0"));
 
         wait_until("the interface is gone", EVENTUALLY, || node.index().is_none());
         running.agent.signal(libc::SIGCONT);
@@ -100,6 +100,6 @@ fn during_a_load_a_restart_keeps_the_tables_and_a_stop_removes_them() {
         wait_until("the agent sees no interface", SOON, || running.log().contains("there is no WireGuard link"));
 
         let exist = || [!tables(&node.namespace).is_empty(), node.root.join("run/cluster-os/firewall.json").exists()];
-        assert!(!within(DELIVERY_TIMEOUT, || exist() != [stay; 2]), "{reason}: tables and status: {:?}", exist());
+        assert!(!within(DELIVERY_TIMEOUT, || exist() != [are_kept; 2]), "{reason}: tables and status: {:?}", exist());
     }
 }

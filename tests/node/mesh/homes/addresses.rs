@@ -93,13 +93,13 @@ fn a_server_replies_from_its_floating_address() {
 }
 
 #[test]
-fn a_late_lease_takes_gossip_from_the_second_card() {
+fn gossip_moves_to_the_first_card_after_a_late_lease() {
     need!(no_nat());
     a_lease_comes_late(true);
 }
 
 #[test]
-fn a_late_lease_without_a_router_takes_gossip_too() {
+fn gossip_moves_after_a_late_lease_without_a_default_route() {
     need!(no_nat());
     a_lease_comes_late(false);
 }

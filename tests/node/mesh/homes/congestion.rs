@@ -73,12 +73,12 @@ fn two_homes_on_slow_uplinks_calm_down() {
     let uplinks = cluster.homes.each_ref().map(|it| Link::limit(it.namespace(), "wire", UPLINK));
 
     // Only the last two of six periods count as rest: the earlier ones have the first rounds of hole punching and of
-    // push/pull. At rest the homes may use a quarter of their two uplinks. Otherwise a storm of traffic could pass for
-    // rest.
-    let periods @ [.., first, second] = [(); 6].map(|()| rate(&uplinks));
-    let at_rest = u64::midpoint(first, second);
+    // push/pull.
+    let periods = [(); 6].map(|()| rate(&uplinks));
+    let at_rest = u64::midpoint(periods[4], periods[5]);
     let mut is_calm = true;
     eprintln!("{} nodes; at rest the homes send {at_rest} bytes a second; rates: {periods:?}", nodes.len());
+    // At rest the homes may use a quarter of their two uplinks. Otherwise a storm of traffic could pass for rest.
     assert!(at_rest < 2 * u64::from(UPLINK.bytes_per_second) / 4);
 
     for (name, disturb, count) in [

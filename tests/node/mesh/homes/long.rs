@@ -63,16 +63,16 @@ fn loss(from: &RunningNode, to: &RunningNode, meanwhile: impl FnOnce()) -> Durat
     sink.set_nonblocking(true).expect("a socket");
     let (stop, stopped) = mpsc::channel::<()>();
     let sender = std::thread::spawn(move || {
-        let receive = || std::iter::from_fn(|| sink.recv(&mut [0]).ok()).map(|_| 1).sum::<u32>();
+        let drain = || std::iter::from_fn(|| sink.recv(&mut [0]).ok()).map(|_| 1).sum::<u32>();
         let mut sent = 0;
         let mut received = 0;
         while stopped.recv_timeout(INTERVAL) == Err(mpsc::RecvTimeoutError::Timeout) {
             drop(source.send_to(&[0], sink.local_addr().expect("an address")));
             sent += 1;
-            received += receive();
+            received += drain();
         }
         sleep(Duration::from_secs(1));
-        sent - received - receive()
+        sent - received - drain()
     });
     meanwhile();
     drop(stop);
@@ -217,7 +217,9 @@ fn at_rest_no_node_fails_and_little_is_sent() {
         let rates: Vec<u64> = nodes.iter().map(sent).zip(before).map(|(after, before)| (after - before) / 60).collect();
         let mean = rates.iter().sum::<u64>() / rates.len() as u64;
         eprintln!("minute {minute}: {mean} bytes sent per node and second; the server first: {rates:?}");
-        means.extend((minute > 0).then_some(mean));
+        if minute > 0 {
+            means.push(mean);
+        }
     }
 
     assert!(means.iter().sum::<u64>() <= MAX_BYTES_PER_SECOND * means.len() as u64, "{means:?}");
