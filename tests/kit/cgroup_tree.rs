@@ -65,8 +65,11 @@ fn find() -> Result<CgroupBase, String> {
             for pid in read(&base, "cgroup.procs").lines() {
                 drop(fs::write(leaf.join("cgroup.procs"), pid));
             }
-            let refuses = |name: &&str| fs::write(base.join("cgroup.subtree_control"), format!("+{name}")).is_err();
-            controllers.split_whitespace().filter(refuses).count() == 0
+            let mut all_enabled = true;
+            for name in controllers.split_whitespace() {
+                all_enabled &= fs::write(base.join("cgroup.subtree_control"), format!("+{name}")).is_ok();
+            }
+            all_enabled
         });
         if !enabled {
             eprintln!("{}: not all of its controllers can be enabled: {}", base.display(), controllers.trim());

@@ -19,7 +19,7 @@ pub fn words(line: &str) -> Vec<OsString> {
 /// out, so that a new option changes no row.
 pub fn meanings<T: Debug>(table: &str, parse: impl Fn(&str) -> Result<T, String>) -> String {
     let is_default = |field: &&str| [": false,", ": None,", ": [],"].iter().any(|value| field.ends_with(value));
-    let row = |row: &str| {
+    let rewrite_row = |row: &str| {
         let line = match row.split_once("=>") {
             Some((line, _)) if !row.starts_with('#') => line,
             _ => return format!("{row}\n"),
@@ -29,14 +29,14 @@ pub fn meanings<T: Debug>(table: &str, parse: impl Fn(&str) -> Result<T, String>
                 let text = format!("{parsed:#?}");
                 let fields: Vec<&str> = text.lines().map(str::trim).filter(|field| !is_default(field)).collect();
                 // Joins the pretty-printed fields on one line, and removes the commas and spaces next to brackets.
-                let tidied = [(", )", ")"), (", ]", "]"), (", }", " }"), ("( ", "("), ("[ ", "[")];
-                tidied.iter().fold(fields.join(" "), |text, (from, to)| text.replace(from, to))
+                let replacements = [(", )", ")"), (", ]", "]"), (", }", " }"), ("( ", "("), ("[ ", "[")];
+                replacements.iter().fold(fields.join(" "), |text, (from, to)| text.replace(from, to))
             }
             Err(mistake) => format!("usage error: {mistake}"),
         };
         format!("{line}=> {meaning}\n")
     };
-    table.lines().map(row).collect()
+    table.lines().map(rewrite_row).collect()
 }
 
 /// Checks that clap accepts the definition of `program`, and that each of its help pages fits a terminal.

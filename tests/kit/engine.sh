@@ -14,8 +14,11 @@ engine_cgroup=clusteros-engine-$$
 # not start on a host that has one.
 engine_start() {
     local words said network=(--net) options=''
-    [ "${ENGINE_NETWORK:-}" != host ] || network=() options='--bridge=none --iptables=false --ip-forward=false '
-    [[ ${#network[@]} != 0 || ! -e /sys/class/net/docker0 ]] || return
+    if [ "${ENGINE_NETWORK:-}" = host ]; then
+        [ ! -e /sys/class/net/docker0 ] || return
+        network=()
+        options='--bridge=none --iptables=false --ip-forward=false '
+    fi
     engine=$1
     options+=${2:+$2 }
     mkdir -p "$engine"

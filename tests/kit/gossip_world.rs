@@ -57,7 +57,7 @@ pub struct Host {
     pub is_at_home: bool,
     /// Whether a host at home has connected to this host since its start. Only then does it have a tunnel into the home
     /// network.
-    is_called: bool,
+    has_tunnel_home: bool,
     /// The time of its next scheduled tick, as entered in `ticks`.
     due: Option<Time>,
     /// Its connections with their other ends.
@@ -100,7 +100,7 @@ pub fn address(at: usize) -> SocketAddr {
 
 /// The configuration of a node; `change` can modify it.
 pub fn setup(at: usize, change: impl FnOnce(&mut NodeConfig)) -> NodeConfig {
-    let mut setup = NodeConfig {
+    let mut config = NodeConfig {
         serf: Config::new(name(at), Addr::from(address(at).ip()), 7946),
         profile: LAN,
         keyring: None,
@@ -118,8 +118,8 @@ pub fn setup(at: usize, change: impl FnOnce(&mut NodeConfig)) -> NodeConfig {
         runtime: Vec::new(),
         event_handlers: Tags::new(),
     };
-    change(&mut setup);
-    setup
+    change(&mut config);
+    config
 }
 
 /// The broadcast address of a host's network, which has 256 addresses.
@@ -176,7 +176,7 @@ impl World {
             has_crashed: false,
             side: 0,
             is_at_home: false,
-            is_called: false,
+            has_tunnel_home: false,
             due: None,
             connections: BTreeMap::new(),
         });
@@ -188,9 +188,9 @@ impl World {
     /// Restarts the node on an existing host, with its keyring file.
     pub fn restart(&mut self, at: usize, change: impl FnOnce(&mut NodeConfig)) {
         let host = &mut self.hosts[at];
-        let mut setup = setup(at, change);
-        setup.keyring = host.keyring.clone().or(setup.keyring);
-        let node = Node::new(setup, SnapshotState::default(), self.now, &mut host.rng);
+        let mut config = setup(at, change);
+        config.keyring = host.keyring.clone().or(config.keyring);
+        let node = Node::new(config, SnapshotState::default(), self.now, &mut host.rng);
         host.node = Some(node.expect("a node"));
         host.exit = None;
         self.drain(at);
@@ -199,8 +199,8 @@ impl World {
     /// Stops a node without a leave, as in a crash.
     pub fn kill(&mut self, at: usize) {
         self.hosts[at].node = None;
-        self.hosts[at].is_called = false;
-        self.arm(at);
+        self.hosts[at].has_tunnel_home = false;
+        self.schedule_tick(at);
         for (_, other) in std::mem::take(&mut self.hosts[at].connections) {
             self.hosts[other.0].connections.remove(&other.1);
             self.send(Delivery::Closed { end: other, why: Some("connection reset by peer".to_owned()) });
@@ -313,11 +313,11 @@ impl World {
         }
 
         self.write(at);
-        self.arm(at);
+        self.schedule_tick(at);
     }
 
     /// Updates the time at which a node must be called.
-    fn arm(&mut self, at: usize) {
+    fn schedule_tick(&mut self, at: usize) {
         let host = &mut self.hosts[at];
         let due = host.node.as_ref().and_then(Node::deadline);
         if let Some(before) = host.due {
@@ -367,12 +367,12 @@ impl World {
     }
 
     /// The running node at the address `target`, if `side` can reach it.
-    fn at(&self, target: SocketAddr, side: usize) -> Option<usize> {
-        self.host(target, side).filter(|at| self.hosts[*at].node.is_some())
+    fn running_node_at(&self, target: SocketAddr, side: usize) -> Option<usize> {
+        self.host_at(target, side).filter(|at| self.hosts[*at].node.is_some())
     }
 
     /// The host at the address `target`, if `side` can reach it. A host without a running node refuses packets.
-    fn host(&self, target: SocketAddr, side: usize) -> Option<usize> {
+    fn host_at(&self, target: SocketAddr, side: usize) -> Option<usize> {
         let at = host_of(target)?;
         (self.hosts.get(at)?.side == side && target.port() == 7946).then_some(at)
     }
@@ -380,7 +380,7 @@ impl World {
     /// Whether the NAT router of the home network drops what `from` sends to `to`.
     pub fn nat_drops(&self, from: SocketAddr, to: SocketAddr) -> bool {
         let [from, to] = [from, to].map(|address| self.hosts.get(host_of(address)?));
-        from.zip(to).is_some_and(|(from, to)| to.is_at_home && !from.is_at_home && !from.is_called)
+        from.zip(to).is_some_and(|(from, to)| to.is_at_home && !from.is_at_home && !from.has_tunnel_home)
     }
 
     /// Delivers an event that has arrived.
@@ -401,23 +401,23 @@ impl World {
                     return;
                 }
 
-                if let Some(at) = self.at(to, side) {
+                if let Some(at) = self.running_node_at(to, side) {
                     self.handle(at, Event::Datagram { from, bytes: &bytes });
-                } else if self.host(to, side).is_some()
-                    && let Some(at) = self.at(from, side)
+                } else if self.host_at(to, side).is_some()
+                    && let Some(at) = self.running_node_at(from, side)
                 {
                     self.send(Delivery::PortUnreachable { node: at, to });
                 }
             }
             Delivery::Connect { from, to } => {
-                let conn_id = self.at(to, self.hosts[from.0].side).and_then(|at| {
+                let accepted_end = self.running_node_at(to, self.hosts[from.0].side).and_then(|at| {
                     let conn_id = self.hosts[at].node.as_mut()?.accept(self.now, address(from.0))?;
                     Some((at, conn_id))
                 });
 
-                match conn_id {
+                match accepted_end {
                     Some(end) => {
-                        self.hosts[end.0].is_called |= self.hosts[from.0].is_at_home;
+                        self.hosts[end.0].has_tunnel_home |= self.hosts[from.0].is_at_home;
                         self.hosts[from.0].connections.insert(from.1, end);
                         self.hosts[end.0].connections.insert(end.1, from);
                         self.send(Delivery::Connected { end: from });
@@ -488,8 +488,8 @@ impl World {
     /// Whether all running nodes see the members `others` with this status.
     pub fn all_see(&self, others: impl Iterator<Item = usize>, status: Status) -> bool {
         let others: Vec<_> = others.collect();
-        let running = (0..self.hosts.len()).filter(|at| self.hosts[*at].node.is_some());
-        running.clone().all(|at| others.iter().all(|other| self.status(at, *other) == Some(status)))
+        let mut running = (0..self.hosts.len()).filter(|at| self.hosts[*at].node.is_some());
+        running.all(|at| others.iter().all(|other| self.status(at, *other) == Some(status)))
     }
 
     /// Connects an RPC client to a node, and performs the handshake.

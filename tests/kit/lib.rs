@@ -128,7 +128,7 @@ pub struct Plan {
     table: Option<String>,
     arguments: Vec<String>,
     /// The shell command that starts the program; see [`Plan::started_as`].
-    before: String,
+    start_command: String,
     program: PathBuf,
     stdout: Option<Stdio>,
     pid_namespace: bool,
@@ -142,7 +142,7 @@ impl Plan {
             name: name.to_owned(),
             table: None,
             arguments: Vec::new(),
-            before: String::new(),
+            start_command: String::new(),
             program: init(),
             stdout: None,
             pid_namespace: true,
@@ -169,7 +169,7 @@ impl Plan {
     /// Sets the shell command that starts the program, for example `env --block-signal {}` or `{} <&-`. `{}` stands for
     /// the program with its arguments, and `@` for the node's directory.
     pub fn started_as(mut self, text: &str) -> Plan {
-        self.before = text.to_owned();
+        self.start_command = text.to_owned();
         self
     }
 
@@ -227,7 +227,7 @@ impl Plan {
         }
         argv.extend(self.arguments.iter().map(|word| word.replace('@', &at)));
 
-        let call = if self.before.is_empty() { "{}".to_owned() } else { self.before.clone() };
+        let call = if self.start_command.is_empty() { "{}".to_owned() } else { self.start_command.clone() };
         let call = call.replace("@/", &format!("{at}/")).replace("{}", "\"$@\"");
         let script = format!(
             "mount --bind /tmp /tmp && mount --bind {at}/run /run && mount --bind {at}/log /var/log && mount --bind {at}/lib /var/lib && exec {call}"
@@ -270,7 +270,7 @@ impl Node {
     #[track_caller]
     pub fn wait_for_program(&mut self) {
         wait_until("the node is our program", SOON, || {
-            self.pid = self.find();
+            self.pid = self.program_pid();
             self.pid != 0 || self.over().is_some()
         });
     }
@@ -281,7 +281,7 @@ impl Node {
     }
 
     /// The pid of the program; 0 if it does not run yet.
-    fn find(&self) -> i32 {
+    fn program_pid(&self) -> i32 {
         self.first().filter(|pid| exe(*pid).is_some_and(|exe| exe == self.program)).unwrap_or(0)
     }
 
@@ -323,7 +323,7 @@ impl Node {
     }
 
     /// The number of times that its PID 1 has gone to sleep; `None` if it does not sleep now.
-    fn sleeps(&self) -> Option<String> {
+    fn sleep_count(&self) -> Option<String> {
         self.fact("State").starts_with('S').then(|| self.fact("voluntary_ctxt_switches"))
     }
 
@@ -334,7 +334,7 @@ impl Node {
         let mut before = None;
         let mut polls = 0;
         wait_until("PID 1 is idle", EVENTUALLY, || {
-            let now = self.sleeps();
+            let now = self.sleep_count();
             polls = if now.is_some() && now == before { polls + 1 } else { 0 };
             before = now;
             polls > 60
@@ -347,11 +347,11 @@ impl Node {
     pub fn open_files(&self) -> Vec<String> {
         let mut open = Vec::new();
         wait_until("PID 1 sleeps", SOON, || {
-            let before = self.sleeps();
+            let before = self.sleep_count();
             let entries = fs::read_dir(format!("/proc/{}/fd", self.pid)).expect("its descriptors");
             let link = |entry: fs::DirEntry| fs::read_link(entry.path()).ok().map(|to| to.display().to_string());
             open = entries.flatten().filter_map(link).collect();
-            before.is_some() && self.sleeps() == before
+            before.is_some() && self.sleep_count() == before
         });
         open.sort();
         open
@@ -441,7 +441,8 @@ impl Drop for Node {
         drop(self.outer.kill());
         drop(self.outer.wait());
         if !std::thread::panicking() {
-            return drop(fs::remove_dir_all(&self.dir));
+            drop(fs::remove_dir_all(&self.dir));
+            return;
         }
 
         // After a failure the directory is kept. It is lost with a guest or a CI host, so PID 1's last lines are

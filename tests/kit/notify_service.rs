@@ -78,42 +78,47 @@ pub fn speak() {
         }
     }
 
-    let socket = std::env::var("NOTIFY_SOCKET");
-    match (std::env::var("SPEAK_TO"), socket) {
-        // `SPEAK_TO` is the socket of another unit.
-        (Ok(path), _) | (Err(_), Ok(path)) => {
-            let speaker = UnixDatagram::unbound().expect("a socket");
-            let address = match path.strip_prefix('@') {
-                Some(name) => SocketAddr::from_abstract_name(name),
-                None => SocketAddr::from_pathname(&path),
-            };
-            let address = address.expect("an address");
-            speaker.send_to_addr(b"", &address).expect("nothing said");
-            speaker.send_to_addr(text.as_bytes(), &address).expect("said");
+    // `SPEAK_TO` is the socket of another unit.
+    let Ok(path) = std::env::var("SPEAK_TO").or_else(|_| std::env::var("NOTIFY_SOCKET")) else {
+        panic!("no NOTIFY_SOCKET")
+    };
+    let speaker = UnixDatagram::unbound().expect("a socket");
+    let address = match path.strip_prefix('@') {
+        Some(name) => SocketAddr::from_abstract_name(name),
+        None => SocketAddr::from_pathname(&path),
+    };
+    let address = address.expect("an address");
+    speaker.send_to_addr(b"", &address).expect("nothing said");
+    speaker.send_to_addr(text.as_bytes(), &address).expect("said");
 
-            if std::env::var_os("SPEAK_ONCE").is_some() {
-                return;
-            }
-
-            // Sends a watchdog message at this interval.
-            let pause: Option<u64> = std::env::var("SPEAK_EVERY").ok().and_then(|millis| millis.parse().ok());
-            while let Some(millis) = pause {
-                std::thread::park_timeout(std::time::Duration::from_millis(millis));
-                speaker.send_to_addr(b"WATCHDOG=1", &address).expect("said again");
-                // If the file `SPEAK_TRACE` plus `.hush` exists, the service turns its watchdog off and stops sending.
-                let Ok(trace) = std::env::var("SPEAK_TRACE") else { continue };
-                let hushed = std::path::Path::new(&format!("{trace}.hush")).exists();
-                std::fs::write(trace, if hushed { "hushed" } else { "speaks" }).expect("traced");
-                if hushed {
-                    speaker.send_to_addr(b"WATCHDOG_USEC=0", &address).expect("said last");
-                    break;
-                }
-            }
-        }
-        (Err(_), Err(_)) => panic!("no NOTIFY_SOCKET"),
+    if std::env::var_os("SPEAK_ONCE").is_some() {
+        return;
     }
+
+    let interval_millis: Option<u64> = std::env::var("SPEAK_EVERY").ok().and_then(|millis| millis.parse().ok());
+    if let Some(millis) = interval_millis {
+        feed_watchdog(&speaker, &address, std::time::Duration::from_millis(millis));
+    }
+    drop(speaker);
 
     loop {
         std::thread::park();
+    }
+}
+
+/// Sends `WATCHDOG=1` at each `interval`. Once the file `SPEAK_TRACE` plus `.hush` exists, it turns the watchdog off
+/// and returns.
+fn feed_watchdog(speaker: &UnixDatagram, address: &SocketAddr, interval: std::time::Duration) {
+    loop {
+        std::thread::park_timeout(interval);
+        speaker.send_to_addr(b"WATCHDOG=1", address).expect("said again");
+
+        let Ok(trace) = std::env::var("SPEAK_TRACE") else { continue };
+        let hushed = std::path::Path::new(&format!("{trace}.hush")).exists();
+        std::fs::write(trace, if hushed { "hushed" } else { "speaks" }).expect("traced");
+        if hushed {
+            speaker.send_to_addr(b"WATCHDOG_USEC=0", address).expect("said last");
+            return;
+        }
     }
 }

@@ -10,7 +10,7 @@ command_limit=300
 # `read_guide NAME [HEADING]` sets `commands` and `outputs`, from the whole page or from its section `## HEADING`. Their
 # index is the place on the page: 100 times the line, plus a count. NAME is a guide, or a path such as reference/upgrade.
 read_guide() {
-    local heading=${2:-} line number=0 fence='' block='' section='' at
+    local heading=${2:-} line number=0 fence='' block='' section='' at quoted
     # shellcheck disable=SC2016 # the backquotes are Markdown
     local code='`([^`]*)`(.*)' command='^([a-z./][^ :]*|[A-Z_]+=[^ ]+) [^=]'
     local directory=$repo/src/docs
@@ -33,8 +33,8 @@ read_guide() {
             block=''
             while [[ $line =~ $code ]]; do
                 line=${BASH_REMATCH[2]}
-                set -- "${BASH_REMATCH[1]}"
-                if [[ $1 =~ $command ]]; then commands[at++]=$1; fi
+                quoted=${BASH_REMATCH[1]}
+                if [[ $quoted =~ $command ]]; then commands[at++]=$quoted; fi
             done
             ;;
         esac

@@ -18,8 +18,8 @@ pub fn address() -> String {
     let used = used_ports();
     for port in PORTS.filter(|port| !used.contains(port)) {
         let name = net::SocketAddr::from_abstract_name(format!("clusteros-test-port-{port}")).expect("a short name");
-        let Ok(name) = UnixListener::bind_addr(&name) else { continue };
-        ours.push(name);
+        let Ok(reservation) = UnixListener::bind_addr(&name) else { continue };
+        ours.push(reservation);
         return format!("127.0.0.1:{port}");
     }
     panic!("no free port")

@@ -10,7 +10,8 @@ tagged() {
     local names ignored root sources
     names=$("${@:3}" --list --format terse) || return
     ignored=$("${@:3}" --list --format terse --ignored) || return
-    for root in "$repo"/tests/{init,node}/"$1"; do [ ! -d "$root" ] || break; done
+    root=$repo/tests/init/$1
+    [ -d "$root" ] || root=$repo/tests/node/$1
     mapfile -t sources < <(find "$root" -name '*.rs')
 
     # awk reads the sources for their tags, then the names of the ignored tests, and then all names, of which it prints

@@ -55,8 +55,11 @@ stop_senders() {
 is_steady() {
     local log
     for log in "$requests" "$queries"; do
-        awk -v span=$(($1 * 1000)) -v since="$2" 'NR == 1 && $1 > since { since = $1 }
-            $3 == "lost" && $2 > since { since = $2 } $3 == "ok" && $1 > newest { newest = $1 }
+        # `since` moves on to the start of the log, and to the end of each loss.
+        awk -v span=$(($1 * 1000)) -v since="$2" '
+            NR == 1 && $1 > since { since = $1 }
+            $3 == "lost" && $2 > since { since = $2 }
+            $3 == "ok" && $1 > newest { newest = $1 }
             END { exit newest < since + span }' "$log" || return
     done
 }
@@ -147,8 +150,9 @@ cut_power() {
 
     read -r lost_requests last_request < <(losses "$requests" "$at")
     read -r lost_queries last_query < <(losses "$queries" "$at")
-    if ((last_request > limit || last_query > limit)); then status=1 && printf 'not '; fi
-    echo "ok: $1 node$victim: $lost_requests requests lost, the last at $last_request ms;" \
+    local verdict=ok
+    if ((last_request > limit || last_query > limit)); then verdict='not ok' status=1; fi
+    echo "$verdict: $1 node$victim: $lost_requests requests lost, the last at $last_request ms;" \
         "$lost_queries queries lost, the last at $last_query ms"
     restart "$victim"
 }

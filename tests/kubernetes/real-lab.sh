@@ -28,7 +28,7 @@ offer_earlier() {
     local patch=${1##*.} step
     patch=${patch%%[!0-9]*}
     for ((step = 1; step <= 3 && step <= patch; step++)); do
-        ! offer "${1%.*}.$((patch - step))+k3s1" || return 0
+        if offer "${1%.*}.$((patch - step))+k3s1"; then return 0; fi
     done
 }
 

@@ -185,6 +185,7 @@ outage() {
 # The manual promises the quick failover only from k3s 1.24 on.
 power_cut() {
     local victim seconds limit=$((minor >= 24 ? 25 : 150))
+    # The list ends with the name of a node, and so with its number.
     victim=$(replicas app=web) && victim=${victim: -1}
     bed_kill "$victim" || return
     seconds=$(outage $((victim % 3 + 1))) || return
@@ -373,9 +374,9 @@ trap 'exit 143' TERM INT HUP
 choose_releases
 prepare_host
 
-steps=(ready app backup power_cut patch_release one_disk all_disks remove agent etcd_restore lost_quorum)
-# Without an earlier release there is no patch_release.
-[ -n "$earlier" ] || steps[4]=start_new_pods
+# Without an earlier release there is nothing to upgrade, so that step only starts new pods.
+if [ -n "$earlier" ]; then release_step=patch_release; else release_step=start_new_pods; fi
+steps=(ready app backup power_cut "$release_step" one_disk all_disks remove agent etcd_restore lost_quorum)
 for step in "${steps[@]}" "${manual_steps[@]}"; do
     : >"$checks/figures"
     check "${step//_/-}" "$step"

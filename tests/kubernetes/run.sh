@@ -31,7 +31,10 @@ command -v micromamba >/dev/null || skip_all "micromamba, which fetches Kubernet
 
 scenarios=()
 for name in "${@:-*}"; do
-    [ ! -e "$bed_sources/scenarios/$name.sh" ] || { scenarios+=("$bed_sources/scenarios/$name.sh") && continue; }
+    if [ -e "$bed_sources/scenarios/$name.sh" ]; then
+        scenarios+=("$bed_sources/scenarios/$name.sh")
+        continue
+    fi
     # shellcheck disable=SC2206 # the name may be a pattern
     scenarios+=("$bed_sources"/scenarios/??-$name.sh)
     [ -e "${scenarios[-1]}" ] || { echo "there is no scenario $name; see $bed_sources/scenarios" >&2 && exit 64; }

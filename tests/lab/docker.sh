@@ -242,20 +242,20 @@ cut_off() {
         --env NODE_JOIN=10.90.0.10:7946 --env "CLUSTER_AUTH_KEY=$(<"$LAB_STATE/cluster.key")" \
         --health-interval 3s --health-start-period 60s cluster-os-node:latest || return
     all_become "$generous" healthy 7 || return
-    was="$(identity 7) $(mesh 7)"
+    node7_before="$(identity 7) $(mesh 7)"
     docker network disconnect cluster-os_cluster_net cluster-os-node7 || return
-    cut=$SECONDS
+    cut_at=$SECONDS
 }
 cut_off_shows() {
-    [ -n "${cut:-}" ] || because "it was not cut off" || return
-    all_become $((240 - (SECONDS - cut))) unhealthy 7 || return
-    echo "unhealthy after $((SECONDS - cut)) s"
+    [ -n "${cut_at:-}" ] || because "it was not cut off" || return
+    all_become $((240 - (SECONDS - cut_at))) unhealthy 7 || return
+    echo "unhealthy after $((SECONDS - cut_at)) s"
     all_become 1 healthy 1 2 3 4 5 || return
     health_says 7 'units up' || return
     health_says 7 'no verified peer is alive: unable to join 10.90.0.10: |no tunnel to any of' || return
     docker network connect cluster-os_cluster_net cluster-os-node7 || return
     all_become "$generous" healthy 7 || return
-    [ "$(identity 7) $(mesh 7)" = "$was" ] || because "it was $was and is $(identity 7) $(mesh 7)" || return
+    [ "$(identity 7) $(mesh 7)" = "$node7_before" ] || because "it was $node7_before and is $(identity 7) $(mesh 7)" || return
     docker rm --force cluster-os-node7
 }
 health_says() {
@@ -293,12 +293,12 @@ foreign_ones_stay() {
 
 # --- on Debian, with k3s -------------------------------------------------------------------------------------------
 
-missing=kmsg,kernel-sysctls,cgroup-v2
+ignored_checks=kmsg,kernel-sysctls,cgroup-v2
 k3s_mesh() {
     local said ended=0
     # The preflight checks that may fail in this Docker engine are ignored, since the stand-in for k3s does not need
     # what they test.
-    export CLUSTEROS_PRIVILEGED=false NODE_K3S_IGNORE=$missing
+    export CLUSTEROS_PRIVILEGED=false NODE_K3S_IGNORE=$ignored_checks
     fake_k3s "$scratch/k3s" || return
     said=$(lab --k3s "$scratch/k3s" up 2>&1) || ended=$?
     echo "$said"

@@ -11,10 +11,12 @@ unit_tests() {
         # With the root package selected, the other crates have the features that all builds share.
         options=(--package clusteros-init --lib)
         for path in src/*/*/Cargo.toml tests/kit/Cargo.toml; do
-            ! is_among "$(subject_of "$path")" "$SUBJECTS" || options+=(--package "$(sed -n 's/^name = "\(.*\)"/\1/p' "$path" | head -n 1)")
+            is_among "$(subject_of "$path")" "$SUBJECTS" || continue
+            options+=(--package "$(sed -n 's/^name = "\(.*\)"/\1/p' "$path" | head -n 1)")
         done
         while read -r suite path; do
-            ! is_among "$(subject_of "$path")" "$SUBJECTS" || options+=(--test "$suite")
+            is_among "$(subject_of "$path")" "$SUBJECTS" || continue
+            options+=(--test "$suite")
         done < <(plain_suites)
     fi
     tests "${options[@]}" "$@"

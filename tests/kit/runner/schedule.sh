@@ -54,10 +54,11 @@ start() {
     # The limit leaves time for a test whose wait times out to report that itself.
     local other prefix=() limit=$((very_generous + 4 * ${seconds[$1]}))
     for other in ${builds[$1]}; do
-        [ "${result[$other]}" != ok ] || continue
-        say "$1: not run, because $other has failed"
-        record "$1" not-run 0 1 0 - - -
-        return
+        if [ "${result[$other]}" != ok ]; then
+            say "$1: not run, because $other has failed"
+            record "$1" not-run 0 1 0 - - -
+            return
+        fi
     done
 
     # These jobs share the processors, so each may take as long as the whole run.
@@ -120,9 +121,11 @@ finish() {
 
     [ "$failed" = 0 ] || verdict=FAILED
     record "$1" "$verdict" "$passed" "$failed" "$skipped" "${began[$1]}" "$took" "$cpu"
-    # The journal lets an interrupted run continue without this job, even if it has failed. A job that has skipped a
-    # test and failed none is not recorded, and so runs again, since the host may have changed.
-    [[ -z $journal || ($failed = 0 && $skipped != 0) ]] || row "$1" "$verdict" "$passed" "$failed" "$skipped" earlier "$took" "$cpu" >>"$journal"
+    # An interrupted run continues without the jobs in the journal, even those that have failed. A job with skipped
+    # tests and no failure stays out of it, and so runs again, since the host may have changed.
+    if [[ -n $journal && ($failed != 0 || $skipped = 0) ]]; then
+        row "$1" "$verdict" "$passed" "$failed" "$skipped" earlier "$took" "$cpu" >>"$journal"
+    fi
     say "$1: $verdict, $passed passed, $failed failed, $skipped skipped, $took s"
     show_notes "$out"
     [ "$failed" = 0 ] || show_failures "$out"

@@ -33,6 +33,7 @@ read_table() {
         builds[$job]='' host_needs[$job]=''
         for need in "${needs[@]}"; do
             # A need is the name of a build, or else a need of the host. A trailing `?` is not part of the name.
+            # Bash refuses an empty key, so an empty need is looked up as `,`, which names no job.
             if [ "${load[${need:-,}]:-}" = build ]; then
                 builds[$job]+=" $need"
             elif is_among "${need%\?}" "${!packages[@]}"; then

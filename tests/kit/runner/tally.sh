@@ -11,7 +11,10 @@ count_tests() {
         /^test result: / { passed += $4; failed += $6 }
         /^skipped: / { skipped++ }
         /^test .* \.\.\. ignored/ && !/not a test/ { ignored++ }
-        END { print (totals ? totals : (passed > skipped ? passed - skipped : 0) " " (failed + 0) " " (skipped + ignored)) }'
+        END {
+            if (totals) print totals
+            else print (passed > skipped ? passed - skipped : 0) " " (failed + 0) " " (skipped + ignored)
+        }'
 }
 
 # `show_notes FILE` prints the sizes and the skipped tests.

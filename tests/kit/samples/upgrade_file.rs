@@ -35,6 +35,7 @@ pub fn uki(osrel: &str) -> Vec<u8> {
         // The virtual size, the virtual address, the size in the file, and the offset in the file.
         let fields = [content.len(), 0, 512, file.len()].map(|field| u32::try_from(field).unwrap().to_le_bytes());
         let header = [format!("{name:\0<8}").as_bytes(), fields.as_flattened()].concat();
+        // An entry of the section table has 40 bytes, of which the last 16 stay zero.
         file[0x60 + index * 40..][..24].copy_from_slice(&header);
         file.extend(format!("{content:\0<512}").bytes());
     }

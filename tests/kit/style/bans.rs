@@ -48,12 +48,10 @@ fn indexing(source: &Source) -> Vec<Finding> {
 /// Finds absolute paths of the development machine. The path is split here, so that this file does not contain it.
 fn machine_paths(source: &Source) -> Vec<Finding> {
     let directory = concat!("/wo", "rk/");
-    // The directory starts a path only if the character before it cannot be part of a longer path.
-    let is_path = |line: &str| {
-        line.match_indices(directory)
-            .any(|(at, _)| line[..at].chars().next_back().is_none_or(|l| !l.is_alphanumeric() && !".-_}".contains(l)))
-    };
-    let lines = source.text.lines().enumerate().filter(|(_, line)| is_path(line));
+    let continues_path = |letter: char| letter.is_alphanumeric() || ".-_}".contains(letter);
+    let has_absolute_path =
+        |line: &str| line.match_indices(directory).any(|(at, _)| !line[..at].ends_with(continues_path));
+    let lines = source.text.lines().enumerate().filter(|(_, line)| has_absolute_path(line));
     lines.map(|(number, _)| finding(source, number + 1, "a path of a person's machine")).collect()
 }
 
@@ -88,7 +86,7 @@ fn no_handle_is_opened_through_std() {
 }
 
 #[test]
-fn the_boot_of_a_machine_has_no_index() {
+fn code_before_pid_1_uses_no_indexing() {
     let is_early = |source: &&Source| {
         BEFORE_PID_1.iter().any(|prefix| source.path.starts_with(prefix)) && !source.path.ends_with("/tests.rs")
     };
@@ -100,7 +98,7 @@ fn the_boot_of_a_machine_has_no_index() {
 }
 
 #[test]
-fn the_repository_speaks_of_the_project_alone() {
+fn no_file_has_a_path_of_the_development_machine() {
     let found: Vec<_> = files("").iter().flat_map(machine_paths).collect();
     super::none(&found);
 }

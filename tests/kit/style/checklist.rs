@@ -22,8 +22,9 @@ fn has(texts: &[(String, String)], file: &str, test: &str) -> bool {
         !line.trim_start().starts_with('#')
             && words.windows(2).any(|pair| pair[0].starts_with("check") && pair[1] == test)
     };
+    let is_script = file.contains('.');
     let defines = |text: &str| {
-        if file.contains('.') { text.lines().any(is_check) } else { text.contains(&format!("fn {test}(")) }
+        if is_script { text.lines().any(is_check) } else { text.contains(&format!("fn {test}(")) }
     };
     texts.iter().any(|(path, text)| paths.contains(path) && defines(text))
 }

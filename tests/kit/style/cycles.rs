@@ -39,7 +39,7 @@ fn definer<'a>(imports: &'a Imports, path: &str) -> Option<&'a str> {
 /// The imports that are part of a cycle or lie between two cycles, each as "A uses B".
 fn in_cycles(sources: &[Source]) -> Vec<String> {
     // The module of a file, and its entry for `Imports`.
-    let absolute = |source: &Source| {
+    let module_and_imports = |source: &Source| {
         let module = source.module().join("::");
         let found = source.paths();
         let lines: Vec<_> = source.text.lines().collect();
@@ -57,7 +57,8 @@ fn in_cycles(sources: &[Source]) -> Vec<String> {
         (module.clone(), paths.iter().map(resolve).zip(is_exported).collect())
     };
 
-    let imports: Imports = sources.iter().filter(|source| !source.path.contains("tests")).map(absolute).collect();
+    let imports: Imports =
+        sources.iter().filter(|source| !source.path.contains("tests")).map(module_and_imports).collect();
     let mut edges = BTreeSet::new();
     for (module, paths) in &imports {
         let used = paths
@@ -81,12 +82,12 @@ fn in_cycles(sources: &[Source]) -> Vec<String> {
         }
     }
 
-    // An import cannot be in a cycle if nothing uses the importer, or if the imported module uses nothing. Such imports
-    // are removed until none is left.
+    // In a cycle, each importer is itself imported, and each imported module is itself an importer. All other imports
+    // are removed, until nothing changes.
     loop {
-        let (users, used): (BTreeSet<_>, BTreeSet<_>) = edges.iter().copied().unzip();
+        let (importers, imported): (BTreeSet<_>, BTreeSet<_>) = edges.iter().copied().unzip();
         let before = edges.len();
-        edges.retain(|(user, other)| used.contains(user) && users.contains(other));
+        edges.retain(|(user, other)| imported.contains(user) && importers.contains(other));
         if edges.len() == before {
             return edges.iter().map(|(user, other)| format!("{user} uses {other}")).collect();
         }

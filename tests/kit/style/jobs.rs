@@ -60,7 +60,9 @@ impl Job<'_> {
 
         // Without arguments, the calling script runs all scenarios whose names begin with a number.
         let is_default = path.contains("/scenarios/") && name.starts_with(|first: char| first.is_ascii_digit());
-        self.command.contains(&path) || arguments.is_some_and(|it| it.contains(&name) || it.is_empty() && is_default)
+        let is_selected =
+            arguments.is_some_and(|words| if words.is_empty() { is_default } else { words.contains(&name) });
+        self.command.contains(&path) || is_selected
     }
 }
 

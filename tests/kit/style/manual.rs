@@ -27,7 +27,7 @@ const OTHER_FILES: &[&str] = &["build.rs", "tests.rs", "units/unit/table/attribu
 /// The variables in a line: each literal `"A_B"` or `"A_B=..."`, and any name in a call that reads or sets one.
 fn variables(line: &str) -> Vec<String> {
     // The variable that begins after the quotation mark at `at`, if there is one.
-    let name = |(at, _)| {
+    let variable_at = |(at, _)| {
         let before: &str = &line[..at];
         let rest: &str = &line[at + 1..];
         let name = &rest[..rest.find(['"', '='])?];
@@ -36,7 +36,7 @@ fn variables(line: &str) -> Vec<String> {
         let is_variable = is_accessed || is_capitals && name.trim_matches('_').contains('_');
         (is_variable && !NO_VARIABLES.iter().any(|other| name.starts_with(other))).then(|| name.to_owned())
     };
-    line.match_indices('"').filter_map(name).collect()
+    line.match_indices('"').filter_map(variable_at).collect()
 }
 
 /// The options in the pattern of a match arm: `"--name"`, `"name"` or `'n'`.
@@ -64,7 +64,9 @@ fn undocumented(sources: &[Source], names: fn(&str) -> Vec<String>, pages: &[&st
     let mut count = 0;
     for source in sources {
         for (line, number) in source.before_tests().lines().zip(1..) {
-            for name in names(line).iter().inspect(|_| count += 1).filter(|name| !known.contains(*name)) {
+            let names_in_line = names(line);
+            count += names_in_line.len();
+            for name in names_in_line.iter().filter(|name| !known.contains(*name)) {
                 found.push(finding(source, number, &format!("{name} is not in src/docs/reference/{}.md", pages[0])));
             }
         }

@@ -166,7 +166,11 @@ fn trees(code: &str) -> Vec<(usize, String)> {
             if !(letter.is_alphanumeric() || letter == '_' || colons || opens || inside) {
                 break;
             }
-            depth = if letter == '{' { depth + 1 } else { depth.saturating_sub(usize::from(letter == '}')) };
+            match letter {
+                '{' => depth += 1,
+                '}' => depth = depth.saturating_sub(1),
+                _ => {}
+            }
             line += usize::from(letter == '\n');
             at += 1;
         }
@@ -229,6 +233,7 @@ fn code(text: &str) -> String {
 /// The end of the comment or literal that starts at `at`; `at` itself if none starts there.
 fn literal_end(letters: &[char], at: usize) -> usize {
     let is = |offset: usize, letter: char| letters.get(at + offset) == Some(&letter);
+    // The index just after the next `end`, or the end of the text.
     let until = |from: usize, end: &[char]| {
         (from..letters.len()).find(|&index| letters[index..].starts_with(end)).map_or(letters.len(), |p| p + end.len())
     };
@@ -242,7 +247,8 @@ fn literal_end(letters: &[char], at: usize) -> usize {
 
     // A raw string: `r` or `br`, any number of `#`, and a quotation mark.
     let after_a_name = at > 0 && letters.get(at - 1).is_some_and(|&l| l.is_alphanumeric() || l == '_');
-    if is(0, 'r') && !after_a_name || is(0, 'b') && is(1, 'r') && !after_a_name {
+    let has_raw_prefix = is(0, 'r') || (is(0, 'b') && is(1, 'r'));
+    if has_raw_prefix && !after_a_name {
         let start = at + if is(0, 'b') { 2 } else { 1 };
         let hashes = letters[start..].iter().take_while(|&&letter| letter == '#').count();
         if letters.get(start + hashes) == Some(&'"') {

@@ -83,6 +83,28 @@ impl Process {
     }
 }
 
+/// A child that a process leaves behind at its exit.
+struct NewOrphan {
+    cgroup: Option<UnitId>,
+    /// The leader of its process group.
+    leader: i32,
+    /// The signal that it has received together with its parent.
+    signal: Option<Signal>,
+    /// Whether it counts as asked to stop.
+    asked: bool,
+}
+
+/// A process that starts a child, and names that child as the main process of `unit`.
+struct HandOver {
+    unit: UnitId,
+    cgroup: Option<UnitId>,
+    /// The leader of the sender's process group.
+    leader: i32,
+    sender: i32,
+    /// Whether the sender was asked to stop.
+    asked: bool,
+}
+
 /// The fake kernel: its processes, and the random numbers that control them.
 pub struct FakeKernel {
     pub table: Table,
@@ -151,7 +173,7 @@ impl FakeKernel {
             zombie: None,
             exit_delivered: false,
             stuck: !self.calm && !last && self.random.chance(2),
-            term_delay: if self.calm || !self.random.chance(10) { Some(self.short()) } else { None },
+            term_delay: if self.calm || !self.random.chance(10) { Some(self.short_delay()) } else { None },
             execed: false,
             not_execed: false,
             watchdog: self.table.units[id.index()].watchdog,
@@ -179,7 +201,7 @@ impl FakeKernel {
             let restart_always = unit.restart == Restart::Always;
 
             if reports_readiness && !exits_by_itself && (self.calm || self.random.chance(85)) {
-                at += self.short();
+                at += self.short_delay();
                 process.actions.push((at, ProcessAction::Ready));
             }
             if has_watchdog && (self.calm || self.random.chance(85)) {
@@ -189,7 +211,7 @@ impl FakeKernel {
             if exits_by_itself {
                 // The run time may exceed the timeout of a probe. So probes exit at once after the failures have ended.
                 let quick = self.calm && role == Role::Probe;
-                at += if quick { Duration::from_millis(1) } else { self.short() };
+                at += if quick { Duration::from_millis(1) } else { self.short_delay() };
                 let code = if self.calm { 0 } else { self.random.pick(&[0, 0, 0, 1, 3, 78]) };
                 process.actions.push((at, ProcessAction::Exit(code)));
             } else if !self.calm && self.random.chance(60) {
@@ -208,7 +230,7 @@ impl FakeKernel {
                 };
                 process.actions.push((at, action));
             } else if !restart_always && self.random.chance(20) {
-                process.actions.push((at + self.short(), ProcessAction::Exit(0)));
+                process.actions.push((at + self.short_delay(), ProcessAction::Exit(0)));
             }
         }
 
@@ -218,7 +240,7 @@ impl FakeKernel {
     }
 
     /// A random duration, in most cases less than 0.2 s.
-    fn short(&mut self) -> Duration {
+    fn short_delay(&mut self) -> Duration {
         let span = if self.random.chance(80) { 200_000 } else { 8_000_000 };
         Duration::from_micros(self.random.below(span))
     }
@@ -322,18 +344,20 @@ impl FakeKernel {
     /// The state machine has accepted `new` as the main process of `unit`, in place of `old`.
     pub fn hand_over(&mut self, now: Time, unit: UnitId, old: Pid, new: Pid) {
         let Some(before) = self.processes.get_mut(&old.0) else { return };
-        let inherited = Process { unit: before.unit.take(), cgroup: before.cgroup, ..before.clone() };
-        let exit_time = now + self.short();
+        let former_unit = before.unit.take();
+        let watchdog = before.watchdog;
+        let fed = before.fed;
+        let exit_time = now + self.short_delay();
         let Some(before) = self.processes.get_mut(&old.0) else { return };
         before.actions = vec![(exit_time, ProcessAction::Exit(0))];
         before.former = true;
 
         let Some(next) = self.processes.get_mut(&new.0) else { return };
-        assert_eq!(inherited.unit, Some(unit), "it was the main process");
-        next.unit = inherited.unit;
+        assert_eq!(former_unit, Some(unit), "it was the main process");
+        next.unit = former_unit;
         next.execed = true;
-        next.watchdog = inherited.watchdog;
-        next.fed = inherited.fed;
+        next.watchdog = watchdog;
+        next.fed = fed;
         if next.watchdog.is_some() {
             next.actions.push((now + Duration::from_micros(1), ProcessAction::Feed));
         }
@@ -427,7 +451,7 @@ impl FakeKernel {
         let mut events = Vec::new();
         let mut exits = Vec::new();
         let mut orphans = Vec::new();
-        let mut new_mains = Vec::new();
+        let mut hand_overs = Vec::new();
 
         for (&pid, process) in &mut self.processes {
             while let Some((_, action)) = process.actions.first().copied().filter(|(at, _)| *at <= now) {
@@ -481,10 +505,18 @@ impl FakeKernel {
                         None
                     }
                     ProcessAction::HandOver => {
-                        let group = process.group.unwrap_or(pid);
+                        let leader = process.group.unwrap_or(pid);
                         // PID 1's built-in units have no notify socket.
                         let notifying_unit = process.unit.filter(|unit| !self.table.units[unit.index()].last);
-                        new_mains.extend(notifying_unit.map(|unit| (unit, process.cgroup, group, pid, process.asked)));
+                        if let Some(unit) = notifying_unit {
+                            hand_overs.push(HandOver {
+                                unit,
+                                cgroup: process.cgroup,
+                                leader,
+                                sender: pid,
+                                asked: process.asked,
+                            });
+                        }
                         None
                     }
                     ProcessAction::Reload | ProcessAction::Reloaded => {
@@ -503,7 +535,8 @@ impl FakeKernel {
                         // PID 1's built-in units exit after the final SIGTERM to all processes, so their leftovers get
                         // only the final SIGKILL.
                         let is_built_in = process.unit.is_some_and(|unit| self.table.units[unit.index()].last);
-                        orphans.push((process.cgroup, pid, None, process.asked || is_built_in));
+                        let asked = process.asked || is_built_in;
+                        orphans.push(NewOrphan { cgroup: process.cgroup, leader: pid, signal: None, asked });
                         Some(ExitReason::Code(0))
                     }
                     ProcessAction::Exit(code) => Some(ExitReason::Code(code)),
@@ -517,7 +550,12 @@ impl FakeKernel {
                         // A process whose exec has failed cannot have been a shell.
                         if signal != Signal::KILL && shell && self.random.chance(20) && !process.not_execed {
                             // The child has received the same signal.
-                            orphans.push((process.cgroup, pid, Some(signal), true));
+                            orphans.push(NewOrphan {
+                                cgroup: process.cgroup,
+                                leader: pid,
+                                signal: Some(signal),
+                                asked: true,
+                            });
                         }
                         Some(ExitReason::Signal { signal, core: false })
                     }
@@ -529,22 +567,22 @@ impl FakeKernel {
             }
         }
 
-        for (cgroup, leader, signal, asked) in orphans {
+        for NewOrphan { cgroup, leader, signal, asked } in orphans {
             if let (Some(pid), Some(signal)) = (self.orphan(now, cgroup, leader, asked), signal) {
                 self.deliver(now, pid, signal);
             }
         }
 
-        for (unit, cgroup, leader, pid, asked) in new_mains {
+        for HandOver { unit, cgroup, leader, sender, asked } in hand_overs {
             // The child leads its own group, or stays in its parent's.
             if let Some(new_main) = self.orphan(now, cgroup, leader, asked) {
                 let group = if self.random.chance(30) { new_main } else { leader };
                 if let Some(process) = self.processes.get_mut(&new_main) {
-                    process.group = Some(group).filter(|group| *group != new_main);
+                    process.group = if group == new_main { None } else { Some(group) };
                 }
                 let group = if self.random.chance(90) { Some(Pid(group)) } else { None };
                 let notices = vec![Notice::MainPid { pid: Pid(new_main), group }];
-                events.push(Event::Notify { unit, pid: Pid(pid), kin: false, notices });
+                events.push(Event::Notify { unit, pid: Pid(sender), kin: false, notices });
             }
         }
 
@@ -563,7 +601,7 @@ impl FakeKernel {
     fn orphan(&mut self, now: Time, cgroup: Option<UnitId>, leader: i32, asked: bool) -> Option<i32> {
         // The kernel does not reuse the id of a process group that still has a process.
         let pid = (26..60).find(|pid| !self.processes.contains_key(pid) && !self.group_has_members(Pid(*pid)))?;
-        let term_delay = if self.random.chance(70) { Some(self.short()) } else { None };
+        let term_delay = if self.random.chance(70) { Some(self.short_delay()) } else { None };
         let stuck = self.random.chance(5) && !self.calm;
         let until = now + Duration::from_millis(self.random.below(60_000));
         let actions = if self.random.chance(50) && !stuck { vec![(until, ProcessAction::Exit(0))] } else { Vec::new() };

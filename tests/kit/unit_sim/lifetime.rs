@@ -272,14 +272,10 @@ impl Lifetime {
 
                 // Often the same unit as before, while its last request is still in progress.
                 let count = self.kernel.table.units.len() as u64;
-                let mut unit = None;
-                if let Some(UnitId(last)) = last_asked
-                    && random.chance(50)
-                    && u64::from(last) < count
-                {
-                    unit = Some(UnitId(last));
-                }
-                let unit = unit.unwrap_or_else(|| UnitId(random.below(count) as u16));
+                let unit = match last_asked {
+                    Some(UnitId(last)) if random.chance(50) && u64::from(last) < count => UnitId(last),
+                    _ => UnitId(random.below(count) as u16),
+                };
                 last_asked = Some(unit);
                 let wish = random.pick(&[Operation::Start, Operation::Stop, Operation::Restart, Operation::Reload]);
                 self.event(Event::Request(Request { unit, wish }))?;
@@ -287,7 +283,7 @@ impl Lifetime {
                 next_request = self.now + Duration::from_millis(random.below(max));
                 self.event(Event::Forwarded(Signal(libc::SIGWINCH)))?;
                 // A shutdown is requested at times during the storm, and more often while one is already running.
-                if !self.kernel.calm && random.chance(8) || (self.shutdowns > 0 && random.chance(30)) {
+                if (!self.kernel.calm && random.chance(8)) || (self.shutdowns > 0 && random.chance(30)) {
                     self.event(Event::Shutdown(random.pick(&[Goal::Exit, Goal::PowerOff, Goal::Reboot])))?;
                     next_request = self.now + Duration::from_millis(random.below(3_000));
                 }
@@ -295,13 +291,13 @@ impl Lifetime {
 
             if self.now >= stop_at && self.shutdowns == 0 {
                 if recovers {
-                    self.recovered()?;
+                    self.check_recovered()?;
                 }
                 self.event(Event::Shutdown(Goal::Exit))?;
             }
 
             self.event(Event::Tick)?;
-            self.in_time()?;
+            self.check_shutdown_time()?;
             self.check_leftovers()?;
         }
 
@@ -375,7 +371,9 @@ impl Lifetime {
         };
 
         self.machine.handle(self.now, event);
-        retry.map_or(Ok(()), |retry| self.check_retry(&retry))?;
+        if let Some(retry) = &retry {
+            self.check_retry(retry)?;
+        }
         if let Some((unit, old, new)) = new_main_notice
             && self.machine.main_process(unit) == Some(new)
         {
@@ -473,12 +471,13 @@ impl Lifetime {
     fn record_probe(&mut self, pid: Pid, how: ExitReason) {
         let probe = self.kernel.processes.get(&pid.0).filter(|process| process.role == Role::Probe);
         // A probe that PID 1 has killed does not count, even if it exited with 0 first.
-        let unit = probe.filter(|process| !process.asked && how == ExitReason::Code(0)).and_then(|probe| probe.unit);
-        if let Some(Pid(main)) = unit.and_then(|unit| self.kernel.process_of(unit, Role::Main)) {
-            let by = unit.map(|unit| self.kernel.table.units[unit.index()].ready.clone());
-            if let Some(by @ Ready::Probe(_)) = by {
-                self.record_ready(Pid(main), &by);
-            }
+        let passed = probe.filter(|process| !process.asked && how == ExitReason::Code(0));
+        let Some(id) = passed.and_then(|process| process.unit) else { return };
+        let Some(main) = self.kernel.process_of(id, Role::Main) else { return };
+
+        let ready = self.kernel.table.units[id.index()].ready.clone();
+        if matches!(ready, Ready::Probe(_)) {
+            self.record_ready(main, &ready);
         }
     }
 
@@ -512,7 +511,6 @@ impl Lifetime {
             (_, Restart::Always) => false,
         };
 
-        let ran = !process.not_execed;
         let is_restarted_after_success =
             success && self.up[id.index()] && unit.restart == Restart::Always && unit.kind == Kind::Service;
         // The main process may be a child of an earlier main process. PID 1 counts its uptime from the last start of
@@ -524,17 +522,19 @@ impl Lifetime {
         let is_failed_start =
             unit.supervisor.as_ref().is_some_and(|rules| !self.up[id.index()] || uptime < rules.start_time);
         // With `supervisor`, an exit before `start_time` is a failed start, whatever its status.
-        let [stays, ran, has_run_a_second] = [stays, ran, has_run_a_second].map(|holds| holds && !is_failed_start);
+        let stays = stays && !is_failed_start;
+        let ran = !process.not_execed && !is_failed_start;
 
         // A unit that is being stopped after a failure has not exited by itself.
         if is_restarted_after_success
             && has_run_a_second
+            && !is_failed_start
             && !self.finish_due[id.index()]
             && self.state(&unit.name) == "up"
         {
             // The latest allowed restart: the first backoff delay, plus an eighth for jitter.
-            let pause = started_at + unit.backoff.first * 9 / 8 + Duration::from_millis(1);
-            self.worked = Some((id, pause.max(self.now)));
+            let latest_restart = started_at + unit.backoff.first * 9 / 8 + Duration::from_millis(1);
+            self.worked = Some((id, latest_restart.max(self.now)));
         }
 
         self.up[id.index()] = stays;
@@ -804,7 +804,7 @@ impl Lifetime {
 
     /// The state of a unit. It is looked up by name: the views omit forgotten units, so their indexes are not unit ids.
     pub fn state(&self, name: &str) -> &'static str {
-        let views = self.machine.views(self.now).into_iter();
+        let views = self.machine.views(self.now);
         views.into_iter().find(|view| view.name == name).map_or("off", |view| view.state.word())
     }
 
@@ -875,7 +875,7 @@ impl Lifetime {
     }
 
     /// Checks that a shutdown does not exceed its timeout.
-    fn in_time(&self) -> Result<(), String> {
+    fn check_shutdown_time(&self) -> Result<(), String> {
         let Some(at) = self.shutdown_at else { return Ok(()) };
         let limit = self.budget + SHUTDOWN_SLACK;
         if self.now.since(at) > limit && !self.halted {
@@ -885,7 +885,7 @@ impl Lifetime {
     }
 
     /// Checks every unit long after the last fault: it is in the requested state, or reports what it is waiting for.
-    fn recovered(&self) -> Result<(), String> {
+    fn check_recovered(&self) -> Result<(), String> {
         for view in &self.machine.views(self.now) {
             let is_built_in = self.kernel.table.units[self.index_of(view.name)].main || view.name == "logd";
             if !is_built_in && !self.names_now.is_empty() && !self.names_now.iter().any(|name| name == view.name) {

@@ -41,7 +41,7 @@ impl Lifetime {
         }
 
         self.check_leftovers()?;
-        let before: Vec<VisibleState> = self.seen();
+        let before: Vec<VisibleState> = self.visible_states();
         // A unit that was stopping only because of `binds` keeps running if the new table removes the bind. Its
         // watchdog is then active again.
         let bound: Vec<String> = self
@@ -71,7 +71,7 @@ impl Lifetime {
         self.signalled.clear();
         self.drain(false)?;
 
-        let after = self.seen();
+        let after = self.visible_states();
         for found in reloaded.differences {
             let Some(then) = before.iter().find(|seen| seen.name == found.unit) else { continue };
             let now = after.iter().find(|seen| seen.name == found.unit);
@@ -107,15 +107,15 @@ impl Lifetime {
     }
 
     /// The visible state of all units.
-    fn seen(&self) -> Vec<VisibleState> {
-        let seen = |view: UnitView<'_>| VisibleState {
+    fn visible_states(&self) -> Vec<VisibleState> {
+        let visible = |view: UnitView<'_>| VisibleState {
             name: view.name.to_owned(),
             state: view.state.word(),
             pid: view.pid.map(|pid| pid.0),
             restarts: view.restarts,
             pending: view.pending.is_some(),
         };
-        self.machine.views(self.now).into_iter().map(seen).collect()
+        self.machine.views(self.now).into_iter().map(visible).collect()
     }
 
     /// Moves the data that is stored by unit number to the new numbers.
@@ -132,22 +132,10 @@ impl Lifetime {
             }
         }
 
-        let up = std::mem::take(&mut self.up);
-        let failure = std::mem::take(&mut self.kernel.resource_failure);
-        let finish_due = std::mem::replace(&mut self.finish_due, vec![false; count]);
-        let ended = std::mem::replace(&mut self.ended, vec![false; count]);
-        self.up = vec![false; count];
-        self.kernel.resource_failure = vec![false; count];
-        let finish_due = finish_due.into_iter().zip(ended);
-
-        for (at, ((up, failure), (finish_due, ended))) in (0u16..).zip(up.into_iter().zip(failure).zip(finish_due)) {
-            if let Some(id) = moves.of(UnitId(at)) {
-                self.up[id.index()] = up;
-                self.finish_due[id.index()] = finish_due;
-                self.ended[id.index()] = ended;
-                self.kernel.resource_failure[id.index()] = failure;
-            }
-        }
+        self.up = moved_flags(&self.up, moves, count);
+        self.finish_due = moved_flags(&self.finish_due, moves, count);
+        self.ended = moved_flags(&self.ended, moves, count);
+        self.kernel.resource_failure = moved_flags(&self.kernel.resource_failure, moves, count);
         Ok(())
     }
 
@@ -165,6 +153,17 @@ impl Lifetime {
             self.signalled.push(target.pid().0);
         }
     }
+}
+
+/// Moves the flag of each unit to its new number in a table of `count` units. The flag of an added unit is false.
+fn moved_flags(flags: &[bool], moves: &IdMap, count: usize) -> Vec<bool> {
+    let mut moved = vec![false; count];
+    for (at, flag) in (0u16..).zip(flags) {
+        if let Some(id) = moves.of(UnitId(at)) {
+            moved[id.index()] = *flag;
+        }
+    }
+    moved
 }
 
 /// A random variation of the table `running`, without the built-in units. `names` is the highest number in a unit's
@@ -220,13 +219,13 @@ fn changed(random: &mut RandomSource, running: &Table, names: &mut u16) -> Table
         if random.chance(10) {
             let other = tables::unit(random, 0);
             match random.below(7) {
-                5 => unit.stop_signal = other.stop_signal,
-                6 => drop(unit.env.insert("A".to_owned(), random.below(3).to_string())),
                 0 => unit.stop = other.stop,
                 1 => unit.finish = other.finish,
                 2 => unit.give_up = other.give_up,
                 3 => unit.stop_timeout = other.stop_timeout,
-                _ => unit.backoff = other.backoff,
+                4 => unit.backoff = other.backoff,
+                5 => unit.stop_signal = other.stop_signal,
+                _ => drop(unit.env.insert("A".to_owned(), random.below(3).to_string())),
             }
         }
         if random.chance(5) {

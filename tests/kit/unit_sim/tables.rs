@@ -42,11 +42,11 @@ pub fn table(random: &mut RandomSource) -> Table {
         logd.kill = Kill::Main;
         units.insert(random.below(count + 1) as usize, logd);
         // The ids after `logd` have changed, so the dependencies are drawn again.
-        let names = units.len() as u16;
-        for at in 0..names {
+        let count_with_logd = units.len() as u16;
+        for at in 0..count_with_logd {
             if !units[usize::from(at)].last {
-                let last = units.iter().position(|unit| unit.last).unwrap() as u16;
-                edges(random, &mut units[usize::from(at)], at, Some(last));
+                let logd_at = units.iter().position(|unit| unit.last).unwrap() as u16;
+                edges(random, &mut units[usize::from(at)], at, Some(logd_at));
             }
         }
     }
@@ -139,12 +139,12 @@ pub fn unit(random: &mut RandomSource, at: u16) -> Unit {
 }
 
 /// Gives the unit random dependencies on earlier units only, so that no cycle is possible. The unit with the index
-/// `not` is left out.
-pub fn edges(random: &mut RandomSource, unit: &mut Unit, at: u16, not: Option<u16>) {
+/// `except` is left out.
+pub fn edges(random: &mut RandomSource, unit: &mut Unit, at: u16, except: Option<u16>) {
     unit.needs.clear();
     unit.binds.clear();
     unit.wants.clear();
-    for earlier in (0..at).filter(|earlier| Some(*earlier) != not) {
+    for earlier in (0..at).filter(|earlier| Some(*earlier) != except) {
         match random.below(10) {
             0 | 1 => unit.needs.push(Need { unit: UnitId(earlier), optional: random.chance(30) }),
             2 => unit.binds.push(UnitId(earlier)),

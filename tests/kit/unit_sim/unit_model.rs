@@ -76,8 +76,9 @@ impl Lifetime {
     /// Whether `action` is the SIGKILL of `kill-group`, which also reaches processes that got no stop signal.
     pub fn is_kill_of_group(&self, action: &Action) -> bool {
         let Action::Signal { target, signal: Signal::KILL } = action else { return false };
-        let main = self.kernel.processes.get(&target.pid().0).filter(|main| main.asked);
-        main.and_then(|main| self.unit(main.unit?).supervisor.as_ref()).is_some_and(|rules| rules.kills_group)
+        let Some(main) = self.kernel.processes.get(&target.pid().0) else { return false };
+        let Some(id) = main.unit else { return false };
+        main.asked && self.unit(id).supervisor.as_ref().is_some_and(|rules| rules.kills_group)
     }
 
     /// Describes `event` if it is the exit of a main process, and only the rules of `supervisor` decide what follows.
@@ -127,19 +128,15 @@ impl Lifetime {
         let views = self.machine.views(self.now);
         let view = views.iter().find(|view| view.name == self.unit(request.unit).name)?;
 
-        let is_running_dependent = |(unit, view): (&Unit, &UnitView<'_>)| {
-            unit.binds.contains(&request.unit) && matches!(view.state.word(), "starting" | "up" | "done" | "stopping")
+        let is_active = |other: &UnitView<'_>| matches!(other.state.word(), "starting" | "up" | "done" | "stopping");
+        let is_running_dependent = |unit: &Unit| {
+            unit.binds.contains(&request.unit) && views.iter().any(|other| other.name == unit.name && is_active(other))
         };
         // A start request does not run a completed unit again if it has a stop command, if it has left a service
         // running (then `why` has a value), or if a running unit binds to it.
         let stays_done = self.started(request.unit).is_some_and(|unit| unit.stop.is_some())
             || (view.state.word() == "done" && view.why.is_some())
-            || self
-                .kernel
-                .table
-                .units
-                .iter()
-                .any(|unit| views.iter().any(|view| view.name == unit.name && is_running_dependent((unit, view))));
+            || self.kernel.table.units.iter().any(is_running_dependent);
 
         let runs_again = request.wish == Operation::Start && view.state.word() == "done" && !stays_done;
         Some(PendingRequest {
@@ -347,7 +344,7 @@ impl Lifetime {
         let down = matches!(view.state.word(), "off" | "failed");
 
         // Each row is a condition that must not hold, and its description.
-        let wrong = [
+        let violations = [
             (
                 runs && unit.schedule.is_none()
                     && model
@@ -385,7 +382,7 @@ impl Lifetime {
             (self.finish_due[at], "its finish command did not run"),
         ];
 
-        match wrong.into_iter().find(|(wrong, _)| *wrong) {
+        match violations.into_iter().find(|(is_violated, _)| *is_violated) {
             Some((_, why)) => Err(format!("long after the last fault {why}: {model:?}, {view:?}")),
             None => Ok(()),
         }

@@ -5,10 +5,10 @@
 ask_with() { on 2 sh -c 'cat >/tmp/kubeconfig && k3s kubectl --kubeconfig /tmp/kubeconfig get node node1' <"$1"; }
 
 kubeconfig_works() {
-    local option address lan=${LAB_NET%.*}.11 mesh
+    local pair option address lan=${LAB_NET%.*}.11 mesh
     mesh=$(on 1 node-agent status --json | jq -r .self.address)
-    for option in "$lan" "$mesh --mesh"; do
-        read -r address option <<<"$option"
+    for pair in "$lan" "$mesh --mesh"; do
+        read -r address option <<<"$pair"
         on 1 node-agent kubeconfig ${option:+"$option"} >"$checks/kubeconfig" || return
         grep -qx "    server: https://$address:6443" "$checks/kubeconfig" || because "it is not for $address" || return
         ask_with "$checks/kubeconfig" || return

@@ -10,8 +10,8 @@ coredns=k8s-app=kube-dns traefik=app.kubernetes.io/name=traefik
 system() { kube --namespace=kube-system "$@"; }
 run_on() { [[ $(replicas "$coredns") == "$1" && $(replicas "$traefik") == "$1" ]]; }
 # Fails the check, and shows where the pods are.
-where() { because "the pods are: $(system get pods -o wide)"; }
-both_are_spread() { { eventually 240 are_apart "$coredns" && eventually 120 are_apart "$traefik"; } || where; }
+fail_with_pods() { because "the pods are: $(system get pods -o wide)"; }
+both_are_spread() { { eventually 240 are_apart "$coredns" && eventually 120 are_apart "$traefik"; } || fail_with_pods; }
 
 # A server checks the add-ons soon after its node-agent starts, and otherwise perhaps only after ten minutes. So
 # `hasten` restarts the agent, and the waits for its work are shorter than ten minutes.
@@ -27,7 +27,7 @@ an_upgrade_keeps_them() {
     sed -i 's/^    metadata: {labels: /    metadata: {annotations: {release: newer}, labels: /' "$files"/{addons/coredns,chart/traefik}.yaml
     on 1 initctl restart k3s --wait=300 &&
         eventually "$generous" is_newer "$coredns" &&
-        eventually "$generous" is_newer "$traefik" || where || return
+        eventually "$generous" is_newer "$traefik" || fail_with_pods || return
     [ "$(changes)" = "$before" ] || because "the server has had to repair them" || return
     hasten || return
     both_are_spread
@@ -39,24 +39,24 @@ delete_node() { on "$1" initctl stop k3s --wait=200 && kube delete node "node$1"
 two_nodes() {
     delete_node 3 || return
     hasten || return
-    eventually 240 run_on 'node1 node2' || where
+    eventually 240 run_on 'node1 node2' || fail_with_pods
 }
 
 a_drain_leaves_none_pending() {
-    on 2 initctl stop k3s-node --wait=150 && eventually 120 run_on 'node1 node1' || where || return
+    on 2 initctl stop k3s-node --wait=150 && eventually 120 run_on 'node1 node1' || fail_with_pods || return
     ! agent_prints 1 status 'coredns|traefik'
 }
 
 they_part_again() {
     on 2 initctl start k3s-node || return
     hasten || return
-    eventually 240 run_on 'node1 node2' || where
+    eventually 240 run_on 'node1 node2' || fail_with_pods
 }
 
 one_node_runs_one() {
     delete_node 2 || return
     hasten || return
-    eventually 240 run_on node1 || where
+    eventually 240 run_on node1 || fail_with_pods
 }
 
 configure_traefik() {
@@ -74,7 +74,7 @@ the_owners_config_stays() {
     configure_traefik &&
         on 2 initctl start k3s k3s-node --wait=300 &&
         hasten &&
-        eventually 240 are_apart "$coredns" || where || return
+        eventually 240 are_apart "$coredns" || fail_with_pods || return
     [ "$(system get helmchartconfig traefik -o 'jsonpath={.spec.valuesContent}')" = 'deployment: {replicas: 1}' ]
 }
 
@@ -82,7 +82,7 @@ the_owners_scale_stays() {
     system scale deployment coredns --replicas=1 || return
     system delete helmchartconfig traefik || return
     hasten || return
-    eventually 240 are_apart "$traefik" || where || return
+    eventually 240 are_apart "$traefik" || fail_with_pods || return
     [ "$(system get deployment coredns -o 'jsonpath={.spec.replicas}')" = 1 ]
 }
 

@@ -174,22 +174,28 @@ stops_at_one() {
 
 # Each of these takes two arguments: `share` or `share_without_node3`, and a version or an option.
 good_k3s() {
+    local share_command=$1
     kept=$2
-    release "$2" || return
-    "$1" "$2" || return
+    release "$kept" || return
+    "$share_command" "$kept" || return
     all_log "$version is applied" 1 2 3 || return
     all_work || return
-    [ "$(tried_by "k3s-$2")" = 3 ] || return
+    [ "$(tried_by "k3s-$kept")" = 3 ] || return
     ls "$LAB_STATE"/node{1,2,3}/rancher/lib/k3s/server/db/before-patch-upgrade.db
 }
 
 broken_k3s() {
-    release "$2" 'exit 1' || return
-    "$1" "$2" || return
-    stops_at_one "k3s-$2"
+    local share_command=$1 broken=$2
+    release "$broken" 'exit 1' || return
+    "$share_command" "$broken" || return
+    stops_at_one "k3s-$broken"
 }
 
-wrong_option() { "$1" "$kept" "k3s: {server: {kubelet-arg: [$2=1]}}" && stops_at_one "$2"; }
+wrong_option() {
+    local share_command=$1 wrong=$2
+    "$share_command" "$kept" "k3s: {server: {kubelet-arg: [$wrong=1]}}" || return
+    stops_at_one "$wrong"
+}
 
 step changes-servers-become-machines machines
 step changes-a-good-k3s-with-a-dead-server good_k3s share_without_node3 1.34.4

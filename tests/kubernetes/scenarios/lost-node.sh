@@ -59,9 +59,9 @@ has_withdrawn() { grep 'sending no more requests' <<<"$(on 1 initctl logs node-a
 
 suspect_falsely() {
     local gossip
-    # The waits in this file are shorter than the five minutes after which Kubernetes itself evicts the pods.
     gossip=$(unit 2 gossip pid) || return
     on 2 kill -STOP "$gossip" || return
+    # The waits in this file are shorter than the five minutes after which Kubernetes itself evicts the pods.
     eventually 60 has_withdrawn || return
     kube wait pods --all --for=condition=Ready --timeout=30s || return
     on 2 kill -CONT "$gossip" || return
@@ -69,12 +69,12 @@ suspect_falsely() {
 }
 
 suspicion_loses_nothing() {
-    local name status senders=() log=$LAB_STATE/node3/requests
+    local name status=0 senders=() log=$LAB_STATE/node3/requests
     for name in web web-only; do
         nsenter -t "$(cut -d ' ' -f 1 "$LAB_STATE/node3/pid")" -n "$bed_sources/requests.pl" "$(service_address "$name")" >>"$log" &
         senders+=($!)
     done
-    suspect_falsely && status=0 || status=$?
+    suspect_falsely || status=$?
     end_jobs "${senders[@]}"
     [ "$status" = 0 ] || return
     grep -qx ok "$log" || return

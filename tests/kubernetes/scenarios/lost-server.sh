@@ -9,7 +9,7 @@ agent_data=$LAB_STATE/node4/rancher/lib/k3s
 joined_server() {
     local k
     for k in 1 2 3; do
-        ! on 4 grep -q "^server: .*//$(mesh_address "$k"):" /etc/rancher/k3s/config.yaml || echo "$k"
+        if on 4 grep -q "^server: .*//$(mesh_address "$k"):" /etc/rancher/k3s/config.yaml; then echo "$k"; fi
     done | grep .
 }
 

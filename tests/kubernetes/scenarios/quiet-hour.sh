@@ -39,8 +39,12 @@ round_of_work() {
 last_tick() { kube get cronjob tick -o 'jsonpath={.status.lastSuccessfulTime}'; }
 has_ticked_since() { sleep 5 && [[ $(last_tick) > $1 ]]; }
 
+# `work_until SECONDS` does one round of work, and further ones until the cluster has been quiet for SECONDS.
 work_until() {
-    while round_of_work || return; [ $((SECONDS - quiet_since)) -lt "$1" ]; do :; done
+    round_of_work || return
+    while [ $((SECONDS - quiet_since)) -lt "$1" ]; do
+        round_of_work || return
+    done
 }
 
 # The eight pods start one after the other, in more than an eighth of the hour.

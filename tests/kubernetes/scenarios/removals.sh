@@ -9,9 +9,9 @@ record=(configmap clusteros-removals --namespace=kube-system)
 holds() { [ -n "$(in_network_of "$1" ip -o address show to "$virtual_ip")" ]; }
 
 cordon_is() {
-    local is
-    is=$(kube get node node2 -o 'jsonpath={.spec.unschedulable}') || return
-    [ "$is" = "$1" ]
+    local unschedulable
+    unschedulable=$(kube get node node2 -o 'jsonpath={.spec.unschedulable}') || return
+    [ "$unschedulable" = "$1" ]
 }
 
 has_no_removal() { kube get "${record[@]}" -o json | jq -e '.data["removals.json"] | fromjson | .removals == []'; }

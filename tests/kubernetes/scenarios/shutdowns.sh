@@ -2,15 +2,16 @@
 # not all stay on one node.
 # shellcheck shell=bash disable=SC2154
 
-# `stubborn_workloads K` creates a DaemonSet without a preStop hook, and a StatefulSet on node K. Its pod needs longer
-# than a drain, and mounts a file of the host. The agent's drain may not wait for it, as with a short budget.
+# `stubborn_workloads K` creates a DaemonSet without a preStop hook, and a StatefulSet on node K, which is 1 or 2.
+# The StatefulSet's pod needs longer to stop than a drain, and mounts a file of the host. On the agent, the stop timeout
+# is too short for that pod, as with a short budget.
 stubborn_workloads() {
-    local table=$LAB_STATE/node$1/etc/units.d/bed.toml
+    local other=$((3 - $1)) table=$LAB_STATE/node$1/etc/units.d/bed.toml
     rm -f "$table"
     [ "$1" = 1 ] || printf '[unit.k3s-node]\nstop-timeout = "45s"\n' >"$table"
     on "$1" initctl reload || return
 
-    kube cordon "node$((3 - $1))" node3 || return
+    kube cordon "node$other" node3 || return
     kube apply -f - <<'END' || return
 apiVersion: apps/v1
 kind: DaemonSet
@@ -48,7 +49,7 @@ spec:
 END
 
     kube rollout status statefulset/slow --timeout=120s || return
-    kube uncordon "node$((3 - $1))" node3
+    kube uncordon "node$other" node3
 }
 
 has_lines() { [ "$(wc -l <"$1")" -ge "$2" ]; }

@@ -112,11 +112,11 @@ no_device='echo 100 >/run/image/trial-seconds; rm /run/image/device'
 driver_fails='.wrong // "" | test("its pod default/driver-.* was not ready")'
 
 trial_notices_the_workload() {
-    # The waits from here on are shorter than a trial of the default length, and end before a later cleanup could remove
-    # the probes.
     release 1 5 "$no_device" || return
     on 1 node-agent upgrade /5.upgrade || return
     on 1 initctl reboot || return
+    # The waits from here on are shorter than a trial of the default length, and end before a later cleanup could remove
+    # the probes.
     eventually 400 powered baseline 1 "$driver_fails"
 }
 

@@ -9,13 +9,14 @@ written() { on "$1" sh -c 'cat /proc/[0-9]*/io 2>/dev/null; true' | awk '$1 == "
 
 # shellcheck disable=SC2154 # tests/kit/check.sh sets checks
 measures() {
-    local server agent
-    server=$(written 1) || return
-    agent=$(written 2) || return
+    local server_before agent_before server_rate agent_rate
+    server_before=$(written 1) || return
+    agent_before=$(written 2) || return
     sleep $span || return
-    server=$((($(written 1) - server) / span / 1000)) agent=$((($(written 2) - agent) / span / 1000))
-    echo "# at rest a server writes $server kB/s, and an agent $agent kB/s" >"$checks/rates"
-    ((server > 0)) || because "this kernel counts no writes"
+    server_rate=$((($(written 1) - server_before) / span / 1000))
+    agent_rate=$((($(written 2) - agent_before) / span / 1000))
+    echo "# at rest a server writes $server_rate kB/s, and an agent $agent_rate kB/s" >"$checks/rates"
+    ((server_rate > 0)) || because "this kernel counts no writes"
 }
 
 check writes measures && cat "$checks/rates"
