@@ -255,7 +255,8 @@ cut_off_shows() {
     health_says 7 'no verified peer is alive: unable to join 10.90.0.10: |no tunnel to any of' || return
     docker network connect cluster-os_cluster_net cluster-os-node7 || return
     all_become "$generous" healthy 7 || return
-    [ "$(identity 7) $(mesh 7)" = "$node7_before" ] || because "it was $node7_before and is $(identity 7) $(mesh 7)" || return
+    [ "$(identity 7) $(mesh 7)" = "$node7_before" ] ||
+        because "it was $node7_before and is $(identity 7) $(mesh 7)" || return
     docker rm --force cluster-os-node7
 }
 health_says() {
