@@ -22,6 +22,7 @@ set -uo pipefail
 
 self=$(readlink -f "${BASH_SOURCE[0]}")
 case ${1:-} in -h | --help) exec sed -n '2,20s/^# \{0,1\}//p' "$self" ;; esac
+# Makes relative paths absolute, before the directory changes.
 for name in CARGO_TARGET_DIR JOB_TABLE K3S LAB_BIN; do [[ ${!name:-/} == /* ]] || export "$name=$PWD/${!name}"; done
 cd "${self%/*/*}" || exit 70
 say() { printf 'run: %s\n' "$*"; }
@@ -124,6 +125,7 @@ resume() {
         return
     fi
 
+    # A job with a line in the journal has ended: that line is copied to the results, and the job is removed.
     for index in "${!selected[@]}"; do
         ! grep -m 1 "^${selected[index]} " "$journal" >>"$logs/results" || unset 'selected[index]'
     done
@@ -194,7 +196,7 @@ read -r passed failed skipped < <(awk '{ ok += $3; bad += $4; skipped += $5 } EN
 # A test leaves its directory if that has mounts. After a failure the directories stay, to be looked at.
 for directory in /var/tmp/clusteros-[0-9]*; do
     owner=${directory#/var/tmp/clusteros-}
-    # The directories of tests that still run stay, too.
+    # The directories of tests that still run stay, too, and so do those of other users.
     [ "$failed" != 0 ] || [ -e "/proc/${owner%%-*}" ] || [ ! -O "$directory" ] || rm -rf --one-file-system "$directory"
 done
 

@@ -126,7 +126,8 @@ keep_the_tunnels() {
     local before ping status=0 last
     before=$(carrier) || return
     ping=$(on_host a sh -c 'ping -i 0.1 b.mesh >/root/pings 2>&1 & echo $!')
-    # The waits from here on end before WireGuard would renew a lost session.
+    # Waits for the first replies, upgrades b, and waits for one more reply. The waits from here on end before WireGuard
+    # would renew a lost session.
     { within "$generous" more_answers 2 && install_node b && within "$generous" healthy b && within 10 more_answers "$(answers)"; } || status=1
     on_host a sh -c "kill $ping"
     [ "$status" = 0 ] || because "the node is not back after an upgrade: $(on_host b node-agent status)" || return

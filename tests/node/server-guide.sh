@@ -41,6 +41,7 @@ enter_namespaces "${1:-}" prepare_server
 
 on_server() { on_laptop ssh -o ConnectTimeout=60 root@203.0.113.7 "${@@Q}"; }
 boot_id=
+# Succeeds if the server answers with another boot id than $boot_id, and then stores the new one there.
 has_new_boot() {
     local id
     id=$(on_server cat /proc/sys/kernel/random/boot_id) && [ "$id" != "$boot_id" ] && boot_id=$id && return

@@ -104,7 +104,7 @@ fn awaits(machine: &Machine, version: &str) {
 
 /// Waits until the machine's status contains `text`.
 #[track_caller]
-fn says(machine: &Machine, text: &str) {
+fn await_status(machine: &Machine, text: &str) {
     eventually(&format!("{} says {text:?}", machine.name), || {
         machine.shell("node-agent status --json").1.contains(text)
     });
@@ -137,13 +137,13 @@ fn a_broken_k3s_stops_at_the_first_server_and_only_a_patch_release_goes_back() {
     let machines = cluster(&site, ["server"; 3]);
 
     share(&site, &machines[0], "1.34.13");
-    machines.iter().for_each(|machine| says(machine, "it keeps restarting"));
+    machines.iter().for_each(|machine| await_status(machine, "it keeps restarting"));
     machines.iter().for_each(|machine| awaits(machine, FIRST));
 
     share(&site, &machines[0], "1.35.13");
     let stuck = first_to_try(&site, &machines, "1.35.13");
-    machines.iter().for_each(|machine| says(machine, "It stays, because"));
-    says(stuck, "node-agent etcd restore");
+    machines.iter().for_each(|machine| await_status(machine, "It stays, because"));
+    await_status(stuck, "node-agent etcd restore");
     assert!(stuck.run("k3s --version").contains("1.35.13"));
 
     // The recovery begins with a stop of k3s. The old binary then returns, but does not start until etcd is restored.
@@ -179,7 +179,7 @@ fn a_k3s_that_starts_no_pod_goes_back_and_reaches_no_second_machine() {
 }
 
 /// Writes the list of k3s releases that each later boot finds in its image. The first version is the default.
-fn list(site: &Site, versions: &[&str]) {
+fn write_release_list(site: &Site, versions: &[&str]) {
     let release = |version: &&str| {
         offer_k3s(site, version);
         let sum = Sha256::digest(fs::read(site.shared.join(version)).expect("a k3s"));
@@ -192,8 +192,8 @@ fn list(site: &Site, versions: &[&str]) {
     fs::write(site.shared.join("list"), list.to_string()).expect("a list");
 }
 
-/// Starts a machine whose image has the list of releases from [`list`], and no k3s.
-fn with_list(site: &Site, number: u8, role: &str) -> Machine {
+/// Starts a machine whose image has the list of releases from [`write_release_list`], and no k3s.
+fn start_with_list(site: &Site, number: u8, role: &str) -> Machine {
     let image = "[ -e $store/selected ] || rm usr/bin/k3s; rm -f usr/bin/k3s.image; mkdir -p usr/share/cluster-os
         cp shared/list usr/share/cluster-os/k3s-releases.json";
     plan(site, number, role).at_boot(image).start()
@@ -210,17 +210,17 @@ fn boots_into(machine: &Machine, version: &str) {
 fn the_list_of_the_image_brings_k3s_and_each_patch_release_to_the_servers_first() {
     need!(no_machines());
     let site = Site::new();
-    list(&site, &[FIRST]);
-    let server = with_list(&site, 1, "server");
+    write_release_list(&site, &[FIRST]);
+    let server = start_with_list(&site, 1, "server");
     awaits(&server, FIRST);
 
-    list(&site, &["1.35.1", FIRST]);
-    let agent = with_list(&site, 2, "agent");
+    write_release_list(&site, &["1.35.1", FIRST]);
+    let agent = start_with_list(&site, 2, "agent");
     awaits(&agent, FIRST);
 
-    list(&site, &["1.35.1", "1.34.5"]);
+    write_release_list(&site, &["1.35.1", "1.34.5"]);
     boots_into(&agent, FIRST);
-    says(&agent, "the servers take k3s 1.34.5 first");
+    await_status(&agent, "the servers take k3s 1.34.5 first");
     agent.run("node-agent status --check");
     boots_into(&server, "1.34.5");
     awaits(&agent, "1.34.5");
@@ -242,32 +242,27 @@ fn the_list_of_the_image_brings_k3s_and_each_patch_release_to_the_servers_first(
 fn a_broken_patch_release_of_the_list_stops_at_the_first_server() {
     need!(no_machines());
     let site = Site::new();
-    list(&site, &[FIRST]);
-    let machines = [1, 2].map(|number| with_list(&site, number, "server"));
+    write_release_list(&site, &[FIRST]);
+    let machines = [1, 2].map(|number| start_with_list(&site, number, "server"));
     machines.iter().for_each(|machine| awaits(machine, FIRST));
 
-    list(&site, &["1.34.13"]);
+    write_release_list(&site, &["1.34.13"]);
     machines.iter().for_each(Machine::power_off);
     machines.iter().for_each(Machine::power_on);
     let first = first_to_try(&site, &machines, "1.34.13");
-    says(first, "The previous k3s is back");
+    await_status(first, "The previous k3s is back");
     for machine in machines.iter().filter(|machine| machine.name != first.name) {
-        says(machine, &format!("k3s 1.34.13 has failed on {}", first.name));
+        await_status(machine, &format!("k3s 1.34.13 has failed on {}", first.name));
     }
     machines.iter().for_each(|machine| awaits(machine, FIRST));
     assert_eq!(starters(&site, "1.34.13").len(), 1);
 
-    list(&site, &["1.35.1"]);
+    write_release_list(&site, &["1.35.1"]);
     boots_into(first, FIRST);
-    says(first, "k3s 1.34 gets no more security fixes");
+    await_status(first, "k3s 1.34 gets no more security fixes");
     // The other server still has the list with the broken release.
-    assert!(
-        first
-            .shell("node-agent nodes --json")
-            .1
-            .replace([' ', '\n'], "")
-            .contains(r#""failed":{"minor":34,"patch":13"#)
-    );
+    let nodes = first.shell("node-agent nodes --json").1.replace([' ', '\n'], "");
+    assert!(nodes.contains(r#""failed":{"minor":34,"patch":13"#));
 }
 
 #[test]
@@ -281,7 +276,7 @@ fn a_trial_outlasts_a_power_cut() {
     server.power_off();
     server.power_on();
 
-    says(&machines[1], "it keeps restarting");
+    await_status(&machines[1], "it keeps restarting");
     awaits(server, FIRST);
     assert_eq!(starters(&site, "1.34.13"), ["n1"]);
 }
@@ -301,7 +296,7 @@ fn the_server_goes_first_and_skips_no_minor_version() {
     }
 
     share(&site, &agent, "1.36.1");
-    says(&agent, "skips a minor version");
+    await_status(&agent, "skips a minor version");
 
     share(&site, &agent, "1.35.1");
     awaits(&agent, "1.35.1");
@@ -321,7 +316,7 @@ fn an_agent_waits_for_a_server_that_overrides_the_binary() {
     machines.iter().for_each(|machine| awaits(machine, FIRST));
 
     share(&site, &machines[0], "1.35.1");
-    says(&machines[1], "too new for a server that runs 1.34.2");
+    await_status(&machines[1], "too new for a server that runs 1.34.2");
     assert!(starters(&site, "1.35.1").is_empty());
 }
 
@@ -428,7 +423,7 @@ fn a_second_kubernetes_is_joined_by_no_node_and_the_remedy_ends_it() {
     old.run(&format!("node-agent join {}", new.address));
     connected(&machines);
     let text = "two Kubernetes clusters: that of n1 is newer than that of n2";
-    [new, old].into_iter().for_each(|machine| says(machine, text));
+    [new, old].into_iter().for_each(|machine| await_status(machine, text));
     site.receiver.awaits(text);
 
     // Without its CA the agent counts as a new node. It must join the older cluster, although the server that it has
@@ -439,14 +434,17 @@ fn a_second_kubernetes_is_joined_by_no_node_and_the_remedy_ends_it() {
     assert!(old.run("cat /etc/rancher/k3s/config.yaml").contains("cluster-init"));
 
     let status = new.shell("node-agent status --json").1;
-    let remedy = status.split_once("its servers, type: ").and_then(|(_, rest)| rest.split_once('"')).expect(&status).0;
-    remedy.split("; then on each: ").for_each(|command| drop(new.run(command)));
+    let (_, advice) = status.split_once("its servers, type: ").expect(&status);
+    let (remedy, _) = advice.split_once('"').expect(&status);
+    for command in remedy.split("; then on each: ") {
+        new.run(command);
+    }
     eventually("it joins the older cluster", || new.shell("cat /var/lib/rancher/k3s/agent/server-ca.crt").1 == old_ca);
     eventually("the finding ends", || !(new.status() + &old.status()).contains("two Kubernetes"));
 }
 
 #[test]
-fn a_record_that_has_missed_a_start_refuses_nothing() {
+fn an_outdated_record_of_the_k3s_version_does_not_block_the_start() {
     need!(no_machines());
     let site = Site::new();
     offer_k3s(&site, "1.36.1");
@@ -463,7 +461,7 @@ fn a_record_that_has_missed_a_start_refuses_nothing() {
     eventually("it runs", || machine.shell("netstat -ltn | grep -q :6443").0 == Some(0));
     reboot(&machine);
     awaits(&machine, "1.36.1");
-    says(&machine, "k3s has started unchecked");
+    await_status(&machine, "k3s has started unchecked");
 }
 
 #[test]
@@ -491,7 +489,7 @@ fn change_address(machine: &Machine) {
 }
 
 #[test]
-fn a_restart_after_which_no_login_works_is_told() {
+fn a_k3s_restart_that_breaks_logins_is_reported() {
     need!(no_machines());
     let site = Site::new();
     let machine = founder(&site, 1).start();
@@ -511,7 +509,7 @@ fn a_restart_after_which_no_login_works_is_told() {
 }
 
 #[test]
-fn a_failed_restart_for_a_new_address_is_told_and_stops_the_next_node() {
+fn a_failed_restart_for_a_new_address_is_reported_and_holds_back_the_next_node() {
     need!(no_machines());
     let site = Site::new();
     let machines = [founder(&site, 1), plan(&site, 2, "agent")].map(|plan| plan.settings(&site.alerts()).start());

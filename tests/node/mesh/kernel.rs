@@ -68,7 +68,7 @@ fn a_foreign_link_is_left_alone() {
 
 /// The kernel clamps a private key, so a comparison with the unclamped one would always show a difference.
 #[test]
-fn the_own_key_as_the_kernel_keeps_it_is_no_new_one() {
+fn setting_the_clamped_private_key_again_keeps_the_session() {
     need!(no_kernel_wireguard());
 
     let (one, two, _agents, _) = pair();
@@ -100,7 +100,7 @@ fn the_own_key_as_the_kernel_keeps_it_is_no_new_one() {
 }
 
 #[test]
-fn a_port_that_another_has_leaves_the_one_that_was() {
+fn a_change_to_a_port_in_use_fails_and_keeps_the_old_port() {
     need!(no_kernel_wireguard());
     let node = Node::new();
     let (_agent, _) = node.up();
@@ -116,40 +116,38 @@ fn taking_a_link_down_costs_less_than_deleting_it() {
     need!(no_kernel_wireguard());
     const DELETED_PEERS: u32 = 100;
 
-    let took = |peers: u32, end: &dyn Fn(&Node)| {
+    let time_removal = |peers: u32, remove: &dyn Fn(&Node)| {
         let node = Node::new();
         let (_agent, _) = node.up();
         assert_eq!(node.reconcile(&many(peers)).len(), peers as usize);
 
         let started = Instant::now();
-        end(&node);
+        remove(&node);
         let took = started.elapsed();
         assert_eq!(node.index(), None);
         took
     };
 
-    let deleted = took(DELETED_PEERS, &|node| {
+    let deleted = time_removal(DELETED_PEERS, &|node| {
         node.namespace.enter(|| {
             block_on(async {
                 let links = Links::open().expect("rtnetlink");
-                links
-                    .delete(links.find(&node.interface).await.expect("links").expect("it").index)
-                    .await
-                    .expect("deleted");
+                let link = links.find(&node.interface).await.expect("links").expect("it");
+                links.delete(link.index).await.expect("deleted");
             });
         });
     });
 
-    let down = |peers| {
-        took(peers, &|node| {
+    let time_down = |peers| {
+        time_removal(peers, &|node| {
             let down = node.run(&["wg0", "--down"]);
             assert!(down.status.success(), "{}", String::from_utf8_lossy(&down.stderr));
         })
     };
 
     // A debug build starts slowly: in an emulated machine it takes seconds.
-    let start = down(0);
-    let whole = down(1000);
+    let start = time_down(0);
+    let whole = time_down(1000);
     eprintln!(
         "{DELETED_PEERS} peers deleted with their link: {deleted:?}; 1000 cleared before it: {whole:?}, {start:?} of it without any"
     );
@@ -171,20 +169,20 @@ impl Module {
     fn remove() -> Module {
         // Without this the kernel loads the module again when an interface is created.
         std::fs::write("/proc/sys/kernel/modprobe", "/bin/false").expect("a sysctl");
-        wait_until("the module is unloaded", EVENTUALLY, || module(&["-r", "wireguard"]));
+        wait_until("the module is unloaded", EVENTUALLY, || modprobe(&["-r", "wireguard"]));
         Module
     }
 }
 
 impl Drop for Module {
     fn drop(&mut self) {
-        assert!(module(&["wireguard"]));
+        assert!(modprobe(&["wireguard"]));
         std::fs::write("/proc/sys/kernel/modprobe", "/sbin/modprobe").expect("a sysctl");
     }
 }
 
 /// Runs `modprobe` with these arguments, and returns whether it succeeded.
-fn module(arguments: &[&str]) -> bool {
+fn modprobe(arguments: &[&str]) -> bool {
     Command::new("modprobe").args(arguments).status().is_ok_and(|status| status.success())
 }
 

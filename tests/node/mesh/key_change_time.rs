@@ -10,7 +10,7 @@ use crate::cluster::Cluster;
 use crate::namespaces::no_wireguard;
 use kit::need;
 
-fn number(name: &str, default: u8) -> u8 {
+fn env_number(name: &str, default: u8) -> u8 {
     std::env::var(name).map_or(default, |text| text.parse().expect("a small number"))
 }
 
@@ -18,11 +18,12 @@ fn number(name: &str, default: u8) -> u8 {
 fn a_change_of_the_key() {
     need!(no_wireguard());
 
-    let nodes = number("BENCH_NODES", 2);
-    let rounds = number("BENCH_ROUNDS", 1);
+    let nodes = env_number("BENCH_NODES", 2);
+    let rounds = env_number("BENCH_ROUNDS", 1);
     let cluster = Cluster::new(nodes + rounds);
     let mut times: [Vec<Duration>; 2] = Default::default();
 
+    // Each round expels the node with the highest number.
     for last in (nodes + 1..=nodes + rounds).rev() {
         // Each command, with the number of nodes that remain after it.
         let commands = [(vec!["keys", "rotate"], last), (vec!["expel", cluster.name(last)], last - 1)];

@@ -22,7 +22,7 @@ use crate::running_node::{Gossip, Process, RunningNode, SETTLE_TIMEOUT, gossipd}
 use kit::need;
 use kit::{EVENTUALLY, wait_until, within};
 
-/// The key of the nodes' configuration, and another one, each with its fingerprint.
+/// The key of the nodes' configuration, and another one. Each is a pair: the fingerprint, and the key in base64.
 pub const OLD: (&str, &str) = ("d33459ed", "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=");
 pub const NEW: (&str, &str) = ("45e4cf33", "Hx4dHBsaGRgXFhUUExIREA8ODQwLCgkIBwYFBAMCAQA=");
 
@@ -106,7 +106,7 @@ fn peer(of: &RunningNode) -> ObservedPeer {
 
 /// Waits until both nodes have the same preshared key, and not `last`. Returns it.
 #[track_caller]
-fn agreed([one, two]: &[RunningNode; 2], last: &Psk) -> Psk {
+fn await_new_psk([one, two]: &[RunningNode; 2], last: &Psk) -> Psk {
     wait_until("another preshared key on both", SETTLE_TIMEOUT, || {
         peer(one).psk == peer(two).psk && peer(one).psk != *last
     });
@@ -168,17 +168,18 @@ fn the_key_changes(second: Gossip) {
         );
         wait_until("the new key on both", SETTLE_TIMEOUT, || listed(two) == [row(OLD.0, 2, 2), row(NEW.0, 2, 0)]);
         assert_eq!(peer(one).psk, first);
+
         // The command works on any node.
         assert_keys_command(
             two,
             &["use", NEW.0],
             "key 45e4cf33 is in use on 2 of 2 nodes; 'node-agent keys remove d33459ed' removes the old one",
         );
-        let new = agreed(&cluster, &first);
+        let new = await_new_psk(&cluster, &first);
         wait_until("the new key in use", SETTLE_TIMEOUT, || listed(one) == [row(NEW.0, 2, 2), row(OLD.0, 2, 0)]);
         assert_keys_command(one, &["remove", OLD.1], "key d33459ed is gone from 2 of 2 nodes");
         wait_until("the old key gone", SETTLE_TIMEOUT, || listed(two) == [row(NEW.0, 2, 2)]);
-        assert_eq!(agreed(&cluster, &first), new);
+        assert_eq!(await_new_psk(&cluster, &first), new);
 
         let (code, out, err) = one.cli(&["keys", "rotate"]);
         let key = out.split(' ').nth(1).expect("a key");
@@ -188,7 +189,7 @@ fn the_key_changes(second: Gossip) {
         );
         assert_eq!((code, &out), (Some(0), &expected), "{err}");
         wait_until("one key", SETTLE_TIMEOUT, || listed(two) == [row(key, 2, 2)]);
-        (new.clone(), agreed(&cluster, &new))
+        (new.clone(), await_new_psk(&cluster, &new))
     });
 
     assert!(sent > 10, "{sent} packets");
@@ -281,7 +282,7 @@ fn a_key_change_that_would_lock_a_node_out_is_refused() {
 }
 
 #[test]
-fn a_key_that_a_node_could_not_keep_is_not_used() {
+fn a_key_that_a_node_could_not_store_is_not_used() {
     need!(no_wireguard());
     let [one, two] = &cluster(Gossip::Ours);
     wait_until("records with the key", EVENTUALLY, || listed(one) == [row(OLD.0, 2, 2)]);

@@ -108,11 +108,12 @@ fn renumbered(join: &'static str) -> (Switch, [RunningNode; 3]) {
     (switch, running_nodes)
 }
 
-/// Whether each of the nodes shows both others alive at their new addresses.
+/// Whether each of the nodes shows all three alive at their new addresses.
 fn all_reconnected(running_nodes: &[RunningNode]) -> bool {
     running_nodes.iter().all(|running| {
-        let there = |member: &&Member| member.status == Status::Alive && member.addr.to_string().starts_with("203.");
-        try_members(running).is_some_and(|members| members.iter().filter(there).count() == 3)
+        let has_moved =
+            |member: &&Member| member.status == Status::Alive && member.addr.to_string().starts_with("203.");
+        try_members(running).is_some_and(|members| members.iter().filter(has_moved).count() == 3)
     })
 }
 

@@ -18,10 +18,11 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Why this host cannot run a guest; `None` if it can.
 pub fn no_laptop() -> Option<String> {
-    // wireguard-go takes any other option for the name of an interface, and creates it.
+    // Only `--version` is safe: wireguard-go takes any other option for the name of an interface, and creates it.
     let lacks =
         |program: &str| Command::new(program).arg("--version").output().is_err().then(|| format!("no {program}"));
-    no_wireguard().or_else(|| lacks("wg-quick")).or_else(|| no_kernel_wireguard().and_then(|_| lacks("wireguard-go")))
+    let lacks_fallback = || if no_kernel_wireguard().is_some() { lacks("wireguard-go") } else { None };
+    no_wireguard().or_else(|| lacks("wg-quick")).or_else(lacks_fallback)
 }
 
 /// A computer whose tunnel ends with the test.

@@ -49,7 +49,7 @@ fn share(site: &Site, machine: &Machine, keys: &[&str], value: &str) -> String {
 }
 
 /// The machines whose k3s has started with `value`, in their order.
-fn starts(site: &Site, value: &str) -> Vec<String> {
+fn started_with(site: &Site, value: &str) -> Vec<String> {
     let all = kit::read(site.shared.join("starts")).unwrap_or_default();
     let mut names = Vec::from_iter(all.lines().filter_map(|line| Some(line.strip_suffix(value)?.trim().to_owned())));
     names.dedup();
@@ -74,7 +74,7 @@ fn a_wrong_option_stops_at_the_first_machine_and_no_change_of_keys_brings_it_bac
     eventually("k3s runs again", || {
         server.shell("initctl status k3s && ! grep tpyo /etc/cluster-os/node.yaml").0 == Some(0)
     });
-    assert_eq!(starts(&site, "tpyo"), ["n2"]);
+    assert_eq!(started_with(&site, "tpyo"), ["n2"]);
 
     fs::remove_file(site.shared.join("starts")).expect("the starts");
     share(&site, &server, &["a"], "tpyo");
@@ -83,7 +83,7 @@ fn a_wrong_option_stops_at_the_first_machine_and_no_change_of_keys_brings_it_bac
         says(machine, failure);
     }
     site.receiver.awaits(failure);
-    assert_eq!(starts(&site, "tpyo"), [""; 0]);
+    assert_eq!(started_with(&site, "tpyo"), [""; 0]);
 }
 
 #[test]
@@ -137,7 +137,7 @@ fn no_server_restarts_while_one_of_three_is_off() {
     assert_eq!(code, Some(1), "{error}");
     assert!(error.contains("etcd would lose its quorum"), "{error}");
     assert!(error.contains("--force"), "{error}");
-    assert_eq!(starts(&site, "native"), [""; 0]);
+    assert_eq!(started_with(&site, "native"), [""; 0]);
 
     let network = "(cat /config/node.yaml; echo 'network: {mtu: 1400}') | node-agent config apply -";
     let (code, _, error) = machines[0].shell(network);
@@ -147,8 +147,9 @@ fn no_server_restarts_while_one_of_three_is_off() {
 
     machines[2].power_on();
     for count in 1..=3 {
-        eventually("the next server", || starts(&site, "native").len() >= count);
-        let kept = machines.iter().filter(|machine| machine.log("node-agent").contains("is applied")).count();
-        assert!(kept + 1 >= count, "a server has restarted during the trial of another");
+        eventually("the next server", || started_with(&site, "native").len() >= count);
+        let applied = machines.iter().filter(|machine| machine.log("node-agent").contains("is applied")).count();
+        // Only the server that has restarted last may still be on trial.
+        assert!(applied + 1 >= count, "a server has restarted during the trial of another");
     }
 }

@@ -40,7 +40,7 @@ fn refused((code, out, error): Outcome, cause: &str) {
 
 /// Waits until the version of cluster.yaml with this serial is in effect on the machine.
 #[track_caller]
-fn has_applied(machine: &Machine, serial: u8) {
+fn await_applied(machine: &Machine, serial: u8) {
     // Up to 0.4.0, the log says "in force".
     let pattern = format!("cluster.yaml {serial}-.* is (applied|in force)");
     let script = format!("grep -qE '{pattern}' /var/log/cluster-os/node-agent.log");
@@ -160,7 +160,7 @@ fn a_machine_that_cannot_store_a_version_takes_its_keys_and_passes_it_on() {
         let [first, faulty, absent] = &machines;
         ready(&site, &machines);
         succeeded("adding b", share(&site, "a", first, &["a", "b"], ""));
-        has_applied(faulty, 1);
+        await_applied(faulty, 1);
 
         // The running agent replaces a damaged file.
         faulty.run(&format!("echo damaged >{VERSIONS}"));
@@ -213,7 +213,7 @@ fn a_firewall_under_which_the_peers_are_lost_is_not_passed_on() {
     let [first, second] = &machines;
     ready(&site, &machines);
     succeeded("a harmless firewall", share(&site, "a", first, &["a"], "firewall: {allow: [22, 80]}\n"));
-    has_applied(second, 1);
+    await_applied(second, 1);
 
     let text = site.laptop.login(&["a"]) + "firewall: {allow: [22, 8080]}\n";
     fs::write(site.shared.join("file"), &text).expect("a file");
@@ -236,7 +236,7 @@ fn a_firewall_under_which_the_peers_are_lost_is_not_passed_on() {
 
 /// Tags: released
 #[test]
-fn a_machine_of_0_2_0_is_named_before_another_kind_of_key_signs_and_keeps_new_keys_after_a_rollback() {
+fn a_machine_of_0_2_0_blocks_ecdsa_signatures_and_keeps_new_keys_after_a_rollback() {
     need!(no_machines().or_else(no_releases));
     let site = Site::new();
     site.laptop.run("ssh-keygen -q -t ecdsa -N '' -C c -f c");
@@ -247,12 +247,12 @@ fn a_machine_of_0_2_0_is_named_before_another_kind_of_key_signs_and_keeps_new_ke
     ready(&site, &machines);
 
     succeeded("adding keys", share(&site, "a", new, &["a", "b", "c"], ""));
-    has_applied(old, 1);
+    await_applied(old, 1);
     eventually("both answer", || new.shell("node-agent nodes").0 == Some(0));
     refused(share(&site, "c", new, &["c"], ""), "upgrade n2 first");
 
-    // The trial of this image never ends.
-    let signed_by = |key: &str| {
+    // Publishes an image whose trial never ends.
+    let publish_signed_by = |key: &str| {
         release::publish(
             &site.shared,
             "2",
@@ -265,9 +265,9 @@ fn a_machine_of_0_2_0_is_named_before_another_kind_of_key_signs_and_keeps_new_ke
         ));
     };
 
-    signed_by("c");
+    publish_signed_by("c");
     refused(new.shell("node-agent upgrade --all /shared/new.upgrade"), "the image of n2 verifies only");
-    signed_by("a");
+    publish_signed_by("a");
     old.run("node-agent upgrade /shared/new.upgrade");
     old.power_off();
     old.power_on();

@@ -100,6 +100,7 @@ fn a_node_without_its_agent_is_named_and_catches_up() {
     assert!(!cluster.run(1, &["status"]).contains(&Router::address(3).to_string()));
 }
 
+/// A node that shared a partition with a stolen node rejoins. The thief's new identity and its `expel` have no effect.
 #[test]
 fn a_node_that_was_away_returns_without_the_thief_and_the_thiefs_orders() {
     need!(no_wireguard());
@@ -229,7 +230,10 @@ fn a_configured_key_replaces_the_stored_one_only_if_it_is_new() {
     for (file, text) in [("keyring", None), ("membership.json", Some("{\"version\":"))] {
         let path = cluster.path(new, file);
         let node = cluster.power_off(new);
-        text.map_or_else(|| fs::remove_file(&path), |text| fs::write(&path, text)).expect("the file");
+        match text {
+            Some(text) => fs::write(&path, text).expect("the file"),
+            None => fs::remove_file(&path).expect("the file"),
+        }
         cluster.power_on(new, node);
         assert_eq!(cluster.converge(&[1, new], &[]), key);
     }
@@ -317,7 +321,7 @@ fn a_serf_agent_holds_up_the_new_key_and_the_status_names_it() {
 }
 
 #[test]
-fn a_node_that_was_away_during_the_steps_by_hand_returns() {
+fn a_node_that_was_off_during_a_manual_key_change_returns() {
     need!(no_wireguard());
 
     let mut cluster = Cluster::new(3);

@@ -29,7 +29,7 @@ fn with_own_hosts(test: fn(&Path)) {
 }
 
 #[test]
-fn a_home_finds_its_server_after_a_reboot_and_after_a_move_that_has_missed_a_key() {
+fn a_home_finds_its_server_after_a_reboot_and_at_a_new_address_after_a_key_rotation() {
     need!(no_nat());
     with_own_hosts(|hosts| {
         fs::write(hosts, format!("{SERVER} server.example\n")).expect("a name");
@@ -51,8 +51,9 @@ fn a_home_finds_its_server_after_a_reboot_and_after_a_move_that_has_missed_a_key
             node
         };
 
-        // The server is shut down, starts, and is shut down again.
-        let node = shut_down(RunningNode::start(shut_down(server), ""));
+        let node = shut_down(server);
+        let rebooted = RunningNode::start(node, "");
+        let node = shut_down(rebooted);
 
         eventually("a new key", &[one], || one.cli(&["keys", "rotate"]).0 == Some(0));
         // The server moves to another address.

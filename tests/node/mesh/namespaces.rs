@@ -160,10 +160,11 @@ impl Node {
         if let Some(boot_id) = self.boot_id {
             let file = self.root.join("boot_id");
             fs::write(&file, boot_id).expect("a run");
-            let see = format!("mount --bind '{}' /proc/sys/kernel/random/boot_id && exec \"$@\"", file.display());
-            return self.command_through(&["unshare", "--mount", "sh", "-c", &see, "sh"], arguments);
+            let script = format!("mount --bind '{}' /proc/sys/kernel/random/boot_id && exec \"$@\"", file.display());
+            return self.command_through(&["unshare", "--mount", "sh", "-c", &script, "sh"], arguments);
         }
-        let program = self.programs.as_ref().map_or_else(|| kit::program("node-agent"), |all| all.join("node-agent"));
+        let program =
+            self.programs.as_ref().map_or_else(|| kit::program("node-agent"), |directory| directory.join("node-agent"));
         let mut command = Command::new(program);
         self.set_environment(command.arg("--root").arg(&self.root).args(arguments));
         command

@@ -47,7 +47,7 @@ fn it_waits_for_the_interface_and_does_nothing_twice() {
 }
 
 #[test]
-fn a_gateway_beside_the_network_is_a_mistake() {
+fn a_gateway_outside_the_subnet_is_refused() {
     need!(no_network());
     let node = Node::new();
     let other = Namespace::new();

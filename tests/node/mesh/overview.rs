@@ -36,7 +36,7 @@ fn row(cluster: &Cluster, number: u8, wanted: impl Fn(&Value) -> bool) -> Value 
 }
 
 #[test]
-fn every_node_is_shown_or_named_and_only_the_key_gets_an_answer() {
+fn nodes_lists_every_member_and_a_summary_request_needs_the_cluster_key() {
     need!(no_wireguard());
     let mut cluster = Cluster::new(2);
     wait_until("both are healthy", EVENTUALLY, || cluster[1].cli(&["nodes"]).0 == Some(0));
@@ -51,6 +51,7 @@ fn every_node_is_shown_or_named_and_only_the_key_gets_an_answer() {
 
     // A pod or a guest has the address of a member, but no key. Each request with a wrong key is sent before a valid
     // one, so the first answer shows whether it was ignored.
+    let [wrong_nonce, valid_nonce] = [[1; 16], [2; 16]];
     let own = cluster[1].node.address;
     let to = cluster[2].node.address;
     let socket = cluster[1].node.namespace.enter(|| UdpSocket::bind((own, 0))).expect("a socket");
@@ -58,13 +59,12 @@ fn every_node_is_shown_or_named_and_only_the_key_gets_an_answer() {
     let Ok(SocketAddr::V4(from)) = socket.local_addr() else { panic!("no IPv4") };
     let mut buffer = [0; summary::MAX_DATAGRAM_BYTES];
     wait_until("the key gets an answer", EVENTUALLY, || {
-        for (key, nonce) in [([9; 32], [1; 16]), (KEY, [2; 16])] {
+        for (key, nonce) in [([9; 32], wrong_nonce), (KEY, valid_nonce)] {
             socket.send_to(&summary::request(&Keyring::new([&key[..]]), from, to, nonce), (to, PORT)).expect("sent");
         }
-        socket.recv(&mut buffer).is_ok_and(|length| {
-            assert!(summary::parse_reply([2; 16], &buffer[..length]).is_some(), "a wrong key was answered");
-            true
-        })
+        let Ok(length) = socket.recv(&mut buffer) else { return false };
+        assert!(summary::parse_reply(valid_nonce, &buffer[..length]).is_some(), "a wrong key was answered");
+        true
     });
 
     let mut watch = cluster[1].node.command(&["nodes", "--watch", "--json"]);
@@ -111,7 +111,11 @@ fn encodings(secret: &[u8]) -> Vec<String> {
     all.extend([hex.to_uppercase(), hex, bs58::encode(secret).into_string(), format!("{secret:?}")]);
     // Inside longer base64, the encoding depends on the offset of the secret.
     all.extend(["a", "ab"].map(|before| STANDARD_NO_PAD.encode([before.as_bytes(), secret].concat())));
-    all.extend(String::from_utf8(secret.to_vec()).ok().filter(|text| !text.contains(char::is_control)));
+    if let Ok(text) = str::from_utf8(secret)
+        && !text.contains(char::is_control)
+    {
+        all.push(text.to_owned());
+    }
     all
 }
 

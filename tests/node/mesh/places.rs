@@ -15,7 +15,7 @@ use kit::need;
 use kit::{EVENTUALLY, wait_until};
 
 #[test]
-fn a_node_that_is_out_of_touch_changes_the_key_only_by_force_and_who_is_left_out_stays_visible() {
+fn an_isolated_node_changes_the_key_only_by_force_and_an_excluded_member_is_listed_as_missing() {
     need!(no_wireguard());
     let mut cluster = Cluster::new(3);
     let [returning, dead] = [2, 3].map(|number| cluster.power_off(number));
@@ -50,7 +50,7 @@ fn a_node_that_is_out_of_touch_changes_the_key_only_by_force_and_who_is_left_out
 }
 
 #[test]
-fn a_node_without_its_files_stays_in_a_rebuilt_cluster_when_its_former_one_calls() {
+fn a_node_without_its_files_stays_in_a_rebuilt_cluster_when_its_former_one_contacts_it() {
     need!(no_wireguard());
     let mut cluster = Cluster::new(2);
     cluster.run(2, &["keys", "rotate"]);

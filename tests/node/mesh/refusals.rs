@@ -154,17 +154,20 @@ fn a_mesh_that_overlaps_the_host() {
         });
     };
 
+    let add_route = |network: &str, length: u8| set_route(network, length, true);
+    let delete_route = |network: &str, length: u8| set_route(network, length, false);
+
     let advice = "choose another range for the mesh with NODE_SUBNET, the same on every node";
-    set_route("10.42.3.0", 24, true);
+    add_route("10.42.3.0", 24);
     assert_overlap(
         &node,
         &format!("the mesh 10.42.0.0/16 overlaps what this host has: 10.42.3.0/24 is routed over wire; {advice}"),
     );
-    set_route("10.42.3.0", 24, false);
+    delete_route("10.42.3.0", 24);
 
     // A less specific route is not an overlap, and neither is the node's own interface.
-    set_route("10.0.0.0", 8, true);
-    set_route("0.0.0.0", 0, true);
+    add_route("10.0.0.0", 8);
+    add_route("0.0.0.0", 0);
     let (mut agent, _) = node.up();
     if no_kernel_wireguard().is_none() {
         assert!(agent.ended().success(), "{}", agent.log());
@@ -202,7 +205,7 @@ fn a_mesh_that_overlaps_the_host() {
     assert!(node.run(&["wg0", "--down"]).status.success());
     drop(agent);
 
-    set_route("10.42.0.0", 16, true);
+    add_route("10.42.0.0", 16);
     let refused = node.run(&["wg0"]);
     let text = String::from_utf8_lossy(&refused.stderr);
     assert_eq!(refused.status.code(), Some(1), "{text}");

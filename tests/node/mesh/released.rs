@@ -22,6 +22,7 @@ const V0_1_0C: Option<&str> = Some("0.1.0c");
 pub const V0_2_0: Option<&str> = Some("0.2.0");
 const V0_3_0: Option<&str> = Some("0.3.0");
 pub const LAST: Option<&str> = Some("0.4.0");
+/// The programs under test.
 const THIS: Option<&str> = None;
 
 /// The directory with the programs of a released version.
@@ -301,7 +302,9 @@ fn a_node_that_misses_a_compaction_and_returns_as_0_1_0c_follows_rotates_and_exp
     cluster.run(1, &["keys", "rotate"]);
 
     let mut away = cluster.power_off(2);
-    (0..2).for_each(|_| drop(cluster.run(1, &["keys", "rotate", "--force"])));
+    for _ in 0..2 {
+        cluster.run(1, &["keys", "rotate", "--force"]);
+    }
     let new = cluster.add(Node::with_key(&invitation(&cluster, 1)), Gossip::Ours);
     cluster.join(new, 1);
     cluster.converge(&[1, new], &[3]);
@@ -411,7 +414,7 @@ fn every_disk_version_accepts_the_configuration_of_an_ephemeral_node() {
 fn a_rollback_accepts_the_stored_form_of_a_virtual_ip() {
     need!(no_releases());
 
-    for version in [V0_1_0B, V0_1_0C] {
+    for old in [V0_1_0B, V0_1_0C] {
         let mut node = Node::new();
         let file = node.root.join("etc/cluster-os/node.yaml");
         let read = || kit::read(&file).expect("node.yaml");
@@ -419,7 +422,7 @@ fn a_rollback_accepts_the_stored_form_of_a_virtual_ip() {
 
         // The old version refuses the key as the owner writes it. This version then stores it in a form that the old
         // one accepts.
-        for (version, code) in [(version, 78), (THIS, 0), (version, 0)] {
+        for (version, code) in [(old, 78), (THIS, 0), (old, 0)] {
             node.programs = version.and_then(programs);
             assert_eq!(node.run(&["init"]).status.code(), Some(code), "{version:?}");
         }

@@ -37,7 +37,7 @@ pub fn pair() -> (RunningNode, RunningNode) {
 }
 
 /// Runs `task` in the node's namespace, with its interfaces and the index of its own.
-fn links<T: Send>(node: &Node, task: impl AsyncFnOnce(&Links, u32) -> T + Send) -> T {
+fn with_links<T: Send>(node: &Node, task: impl AsyncFnOnce(&Links, u32) -> T + Send) -> T {
     node.namespace.enter(|| {
         block_on(async {
             let links = Links::open().expect("rtnetlink");
@@ -61,7 +61,7 @@ fn with_agent_stopped(one: &RunningNode, change: impl FnOnce()) {
 
 /// Whether the node's interface has this address.
 fn has(node: &Node, address: IpAddr) -> bool {
-    links(node, async |links, index| links.has(index, address).await.expect("addresses"))
+    with_links(node, async |links, index| links.has(index, address).await.expect("addresses"))
 }
 
 /// Whether both nodes have both addresses, and packets arrive in both directions by IPv4 and IPv6.
@@ -75,7 +75,7 @@ pub fn is_connected(one: &RunningNode, two: &RunningNode) -> bool {
 }
 
 #[test]
-fn an_address_stays_when_one_before_it_goes() {
+fn a_secondary_address_survives_the_removal_of_the_primary() {
     need!(no_network());
 
     let one = Namespace::new();
@@ -114,19 +114,19 @@ fn what_is_changed_by_hand_is_put_right() {
 fn repairs_link(one: &RunningNode, two: &RunningNode) {
     let node = &one.node;
     for (address, length) in [(IpAddr::V4(node.address), 16), (IpAddr::V6(node.ula), 64)] {
-        links(node, async |links, index| links.remove_address(index, address).await.expect("taken off"));
+        with_links(node, async |links, index| links.remove_address(index, address).await.expect("taken off"));
         wait_until("the address is back", SETTLE_TIMEOUT, || has(node, address));
 
-        links(node, async |links, index| {
+        with_links(node, async |links, index| {
             let route = links.route(index, address, length).await.expect("routes").expect("the mesh's");
             links.remove_route(route).await.expect("taken away");
         });
         let routed =
             async |links: &Links, index: u32| links.route(index, address, length).await.expect("routes").is_some();
-        wait_until("the route is back", SETTLE_TIMEOUT, || links(node, routed));
+        wait_until("the route is back", SETTLE_TIMEOUT, || with_links(node, routed));
         wait_until("and back again", SETTLE_TIMEOUT, || is_connected(one, two));
     }
-    links(node, async |links, index| links.set_down(index).await.expect("down"));
+    with_links(node, async |links, index| links.set_down(index).await.expect("down"));
     wait_until("the link is up", SETTLE_TIMEOUT, || {
         node.namespace.enter(|| {
             block_on(async {
@@ -143,7 +143,7 @@ fn repairs_link(one: &RunningNode, two: &RunningNode) {
 fn follows_underlay_mtu(one: &RunningNode) {
     // The columns: the MTU of the underlay, and the resulting MTU of the mesh.
     for (below, inside) in [(1400, 1320), (1500, 1420)] {
-        links(&one.node, async |links, _| {
+        with_links(&one.node, async |links, _| {
             let wire = links.find("wire").await.expect("links").expect("the wire").index;
             links.set_mtu(wire, below).await.expect("another size");
         });
@@ -151,7 +151,7 @@ fn follows_underlay_mtu(one: &RunningNode) {
             let link = links.find(&one.node.interface).await.expect("links").expect("the link");
             link.mtu == Some(inside)
         };
-        wait_until("the link follows the wire", SETTLE_TIMEOUT, || links(&one.node, follows));
+        wait_until("the link follows the wire", SETTLE_TIMEOUT, || with_links(&one.node, follows));
     }
 }
 
@@ -235,7 +235,7 @@ fn repairs_endpoint(one: &RunningNode, two: &RunningNode) {
 fn recreates_link(one: &RunningNode, two: &RunningNode) {
     let node = &one.node;
     let before = node.index();
-    links(node, async |links, index| links.delete(index).await.expect("deleted"));
+    with_links(node, async |links, index| links.delete(index).await.expect("deleted"));
     wait_until("the link is made anew", SETTLE_TIMEOUT, || node.index().is_some_and(|index| Some(index) != before));
     wait_until("it has its peer", SETTLE_TIMEOUT, || !node.dump().peers.is_empty());
     wait_until("connectivity", SETTLE_TIMEOUT, || is_connected(one, two));
@@ -253,7 +253,7 @@ fn recreates_link(one: &RunningNode, two: &RunningNode) {
 }
 
 #[test]
-fn a_route_that_comes_to_hide_a_peer_is_named() {
+fn a_new_route_that_shadows_a_peer_is_reported() {
     need!(no_wireguard());
 
     let (one, two) = pair();
@@ -262,7 +262,7 @@ fn a_route_that_comes_to_hide_a_peer_is_named() {
 
     let [first, second, third, _] = two.node.address.octets();
     let hidden = Ipv4Addr::new(first, second, third, 0);
-    let route = |add: bool| {
+    let set_route = |add: bool| {
         one.node.namespace.enter(|| {
             block_on(async {
                 let (connection, handle, _) = rtnetlink::new_connection().expect("rtnetlink");
@@ -279,7 +279,10 @@ fn a_route_that_comes_to_hide_a_peer_is_named() {
         });
     };
 
-    route(true);
+    let add_route = || set_route(true);
+    let delete_route = || set_route(false);
+
+    add_route();
     let expected = format!("{hidden}/24 is routed over wire, which hides {}: take that away\n", two.node.interface);
     wait_until("it is named", REPAIR_TIMEOUT, || one.cli(&["status"]).1.contains(&expected));
     let (code, _, err) = one.cli(&["status", "--check"]);
@@ -287,7 +290,7 @@ fn a_route_that_comes_to_hide_a_peer_is_named() {
     assert!(err.contains(&expected), "{err}");
     assert!(one.log().contains(&expected), "{err}");
 
-    route(false);
+    delete_route();
     wait_until("it is healthy again", REPAIR_TIMEOUT, healthy);
     assert!(one.node.reaches(&two.node));
 }

@@ -20,7 +20,7 @@ const NODES: u8 = 5;
 const SECOND: Duration = Duration::from_secs(1);
 
 /// Runs one health check per second until `end`. Returns the number of checks, and a line for each that failed.
-fn watched(running: &RunningNode, began: Instant, end: Instant) -> (usize, Vec<String>) {
+fn check_health_until(running: &RunningNode, began: Instant, end: Instant) -> (usize, Vec<String>) {
     let mut checks = 0;
     let mut failed = Vec::new();
     while Instant::now() < end {
@@ -60,18 +60,25 @@ fn nodes_at_rest_are_healthy_at_every_second() {
     let traffic: Vec<Traffic> = all[1..].iter().map(|to| Traffic::begin(all[0], to)).collect();
     let began = Instant::now();
     let end = began + Duration::from_secs(60 * minutes);
-    let watched = thread::scope(|scope| {
-        let watchers: Vec<_> = all.iter().map(|running| scope.spawn(move || watched(running, began, end))).collect();
+    let results = thread::scope(|scope| {
+        let watchers: Vec<_> =
+            all.iter().map(|running| scope.spawn(move || check_health_until(running, began, end))).collect();
         watchers.into_iter().map(|one| one.join().expect("its checks")).collect::<Vec<_>>()
     });
-    // The first packet through an idle tunnel must also arrive.
-    let idle_pairs = (2..all.len()).flat_map(|to| all[1..to].iter().map(move |from| (*from, to)));
-    let first = idle_pairs.map(|(from, to)| Traffic::begin(from, all[to]).end()).collect::<Vec<_>>();
-    let all_packets = traffic.into_iter().map(Traffic::end).chain(first);
-    let (sent, lost) = all_packets.fold((0, 0), |sum, one| (sum.0 + one.0, sum.1 + one.1));
 
-    let checks: usize = watched.iter().map(|(checks, _)| checks).sum();
-    let failed: Vec<String> = watched.into_iter().flat_map(|(_, failed)| failed).collect();
+    // The first packet through an idle tunnel must also arrive.
+    let mut counts = Vec::new();
+    for (index, to) in all.iter().enumerate().skip(2) {
+        for from in &all[1..index] {
+            counts.push(Traffic::begin(from, to).end());
+        }
+    }
+    counts.extend(traffic.into_iter().map(Traffic::end));
+    let sent: u32 = counts.iter().map(|(sent, _)| sent).sum();
+    let lost: u32 = counts.iter().map(|(_, lost)| lost).sum();
+
+    let checks: usize = results.iter().map(|(checks, _)| checks).sum();
+    let failed: Vec<String> = results.into_iter().flat_map(|(_, failed)| failed).collect();
     eprintln!(
         "{NODES} nodes, {minutes} min: {} of {checks} checks failed, {lost} of {sent} packets lost",
         failed.len()

@@ -89,8 +89,9 @@ fn a_host_moves(lossy: bool) {
     assert_eq!(gossip_address(one, name), Some(Router::address(4).into()));
     let id = report(moved)["self"]["node_id"].clone();
     let traffic = [Traffic::begin(one, two), Traffic::begin(two, three)];
-    let held = |running: &RunningNode| running.node.dump().peers.into_iter().find(|peer| peer.key == moved.node.key);
-    let before: Vec<_> = [one, two, three].map(|running| held(running).expect("a peer")).into();
+    let moved_peer =
+        |running: &RunningNode| running.node.dump().peers.into_iter().find(|peer| peer.key == moved.node.key);
+    let before: Vec<_> = [one, two, three].map(|running| moved_peer(running).expect("a peer")).into();
 
     if lossy {
         router.rule(&format!("-A FORWARD {}-j DROP\n", loss())).expect("a rule");
@@ -114,7 +115,7 @@ fn a_host_moves(lossy: bool) {
         wait_until("its signed record names the new address", limit, || {
             running.log().contains(&format!("{there}:51820"))
         });
-        let after = held(running).expect("it stayed a peer");
+        let after = moved_peer(running).expect("it stayed a peer");
         assert!(after.rx >= before.rx, "its tunnel was recreated: {}", running.log());
         assert_eq!(after.endpoint.map(|at| at.ip()), Some(there));
         assert!(!running.log().contains(&format!("node {name} left")), "{}", running.log());
@@ -176,7 +177,7 @@ fn a_host_that_has_only_ipv6_at_first_is_shown_where_its_gossip_listens_later() 
 }
 
 #[test]
-fn a_host_that_was_told_its_new_address_is_heard_there_as_soon_as_its_agent_runs() {
+fn peers_learn_a_reconfigured_address_as_soon_as_the_agent_runs() {
     need!(no_wireguard());
 
     let router = Router::new();
@@ -188,9 +189,11 @@ fn a_host_that_was_told_its_new_address_is_heard_there_as_soon_as_its_agent_runs
 
     join(&moved, 1);
     connected(&[&one, &moved]);
-    let at =
-        |running: &RunningNode| running.node.dump().peers.into_iter().find_map(|peer| peer.endpoint).map(|at| at.ip());
-    assert_eq!(at(&one), Some(Router::address(2).into()));
+    let peer_address = |running: &RunningNode| {
+        let endpoint = running.node.dump().peers.into_iter().find_map(|peer| peer.endpoint);
+        endpoint.map(|endpoint| endpoint.ip())
+    };
+    assert_eq!(peer_address(&one), Some(Router::address(2).into()));
 
     router.unplug(2);
     router.plug(&moved.node.namespace, 3);
@@ -199,7 +202,9 @@ fn a_host_that_was_told_its_new_address_is_heard_there_as_soon_as_its_agent_runs
     // The tunnel is idle. Unless the agent sends a packet, the peers learn the new address only from the next
     // keepalive, 25 to 58 s after the last one.
     let began = Instant::now();
-    wait_until("it is heard at its new address", RECOVERY_TIMEOUT / 2, || at(&one) == Some(Router::address(3).into()));
+    wait_until("it is heard at its new address", RECOVERY_TIMEOUT / 2, || {
+        peer_address(&one) == Some(Router::address(3).into())
+    });
     eprintln!("heard after {:.1?}", began.elapsed());
 }
 
@@ -222,7 +227,7 @@ fn gossip_log(running: &RunningNode) -> String {
 }
 
 #[test]
-fn an_address_that_was_given_by_hand_is_the_hands_to_change() {
+fn a_configured_address_is_kept_when_the_host_moves() {
     need!(no_wireguard());
 
     let router = Router::new();
@@ -246,7 +251,7 @@ fn an_address_that_was_given_by_hand_is_the_hands_to_change() {
 
 /// The address of a lost node now belongs to a node of another cluster.
 #[test]
-fn an_address_where_a_stranger_is_now_is_asked_rarely() {
+fn joins_back_off_from_an_address_that_now_belongs_to_another_cluster() {
     need!(no_wireguard());
 
     let router = Router::new();

@@ -162,7 +162,7 @@ pub struct Traffic {
     over: Arc<AtomicBool>,
     /// Dropping it ends the thread that sends.
     stop: mpsc::Sender<()>,
-    source: JoinHandle<(u32, u32)>,
+    sender: JoinHandle<(u32, u32)>,
     echo: JoinHandle<()>,
 }
 
@@ -172,20 +172,21 @@ impl Traffic {
         Traffic::by(from, to, |running| running.node.address.into())
     }
 
-    /// Sends between the addresses that `at` returns for each node.
-    pub fn by(from: &RunningNode, to: &RunningNode, at: fn(&RunningNode) -> IpAddr) -> Traffic {
+    /// Sends between the addresses that `address_of` returns for each node.
+    pub fn by(from: &RunningNode, to: &RunningNode, address_of: fn(&RunningNode) -> IpAddr) -> Traffic {
         let over = Arc::new(AtomicBool::new(false));
         let (stop, stopped) = mpsc::channel();
-        let bind = |running: &RunningNode, limit: u64| {
-            let at = SocketAddr::from((at(running), 0));
+        let bind = |running: &RunningNode, timeout_ms: u64| {
+            let at = SocketAddr::from((address_of(running), 0));
             let bound = running.node.namespace.enter(|| UdpSocket::bind(at));
             let socket = bound.unwrap_or_else(|error| panic!("{at}: {error}; {}\n{}", report(running), running.log()));
-            socket.set_read_timeout(Some(Duration::from_millis(limit))).expect("a timeout");
+            socket.set_read_timeout(Some(Duration::from_millis(timeout_ms))).expect("a timeout");
             socket
         };
         let sink = bind(to, 200);
         let source = bind(from, 3000);
         source.connect(sink.local_addr().expect("an address")).expect("a destination");
+
         let ended = Arc::clone(&over);
         let echo = thread::spawn(move || {
             let mut text = [0; 8];
@@ -195,7 +196,8 @@ impl Traffic {
                 }
             }
         });
-        let source = thread::spawn(move || {
+
+        let sender = thread::spawn(move || {
             let mut sent = 0_u32;
             let mut lost = 0;
             loop {
@@ -211,14 +213,14 @@ impl Traffic {
                 }
             }
         });
-        Traffic { stop, over, echo, source }
+        Traffic { stop, over, echo, sender }
     }
 
     /// Stops sending. Returns the number of packets, and of those without an answer within 3 s.
     pub fn end(self) -> (u32, u32) {
         // The thread still waits for the last answer.
         drop(self.stop);
-        let counts = self.source.join().expect("the source");
+        let counts = self.sender.join().expect("the source");
         self.over.store(true, Ordering::Relaxed);
         self.echo.join().expect("the sink");
         counts

@@ -193,9 +193,10 @@ fn configure(node: &Node, advertise: &str, networking: &str) {
 fn gossip(node: &Node, kind: Gossip) -> Process {
     let configuration = node.root.join("run/cluster-os/serf.json");
     let command = match kind {
-        Gossip::Ours => {
-            node.programs.as_ref().map_or_else(|| gossipd(&configuration), |all| released(all, &configuration))
-        }
+        Gossip::Ours => match &node.programs {
+            Some(programs) => released_gossipd(programs, &configuration),
+            None => gossipd(&configuration),
+        },
         Gossip::Serf => {
             let mut command = Command::new("serf");
             command.arg("agent").arg(format!("-config-file={}", configuration.display()));
@@ -207,10 +208,12 @@ fn gossip(node: &Node, kind: Gossip) -> Process {
 
 /// The command that runs the gossipd in the directory `programs`. Version 0.1.0a lacks the option `-keep-joining`, and
 /// always behaves as if it were given.
-fn released(programs: &Path, configuration: &Path) -> Command {
+fn released_gossipd(programs: &Path, configuration: &Path) -> Command {
     let mut command = Command::new(programs.join("gossipd"));
     command.arg(format!("-config-file={}", configuration.display()));
-    command.args((!programs.ends_with("0.1.0a")).then_some("-keep-joining"));
+    if !programs.ends_with("0.1.0a") {
+        command.arg("-keep-joining");
+    }
     command
 }
 
@@ -239,7 +242,7 @@ fn json(text: &str) -> Value {
 }
 
 /// The line of this node in `/etc/hosts`.
-fn line(of: &RunningNode) -> String {
+fn hosts_line(of: &RunningNode) -> String {
     format!("{}\t{}.mesh\n", of.node.address, of.node.interface)
 }
 
@@ -253,7 +256,7 @@ fn a_node_joins_has_a_name_and_leaves() {
     let one = RunningNode::start(one, "192.0.2.1");
     let mut two = RunningNode::start(two, "192.0.2.2");
 
-    wait_until("a node alone has its own name", EVENTUALLY, || one.hosts().contains(&line(&one)));
+    wait_until("a node alone has its own name", EVENTUALLY, || one.hosts().contains(&hosts_line(&one)));
     let alone = one.cli(&["status"]);
     assert!(alone.1.contains("peers      0, 0 connected, 0 refused\n"), "{alone:?}");
     assert!(alone.1.contains("\nalone      no other node answers"), "{alone:?}");
@@ -269,7 +272,7 @@ fn a_node_joins_has_a_name_and_leaves() {
     assert_eq!((again.0, json(&again.1)), (Some(0), json!({ "version": 1, "asked": 2, "answered": 1 })));
 
     wait_until("each has the other's name", SETTLE_TIMEOUT, || {
-        one.hosts().contains(&line(&two)) && two.hosts().contains(&line(&one))
+        one.hosts().contains(&hosts_line(&two)) && two.hosts().contains(&hosts_line(&one))
     });
     assert!(one.node.reaches(&two.node));
     assert!(two.node.reaches_by_ipv6(&one.node));
@@ -286,7 +289,7 @@ fn a_node_joins_has_a_name_and_leaves() {
     assert_eq!((code, err.as_str()), (Some(0), "node-agent: info: left the cluster\n"), "{out}");
     assert!(out.starts_with("the other nodes close their tunnels to this one; "), "{out}");
     wait_until("the tunnel is closed", SETTLE_TIMEOUT, || one.node.dump().peers.is_empty());
-    wait_until("the name is gone", SETTLE_TIMEOUT, || !one.hosts().contains(&line(&two)));
+    wait_until("the name is gone", SETTLE_TIMEOUT, || !one.hosts().contains(&hosts_line(&two)));
     assert_eq!(one.hosts().matches(".mesh\n").count(), 1, "{}", one.hosts());
     wait_until("the node that left has no names", SETTLE_TIMEOUT, || two.hosts() == "127.0.0.1\tlocalhost\n");
     wait_until("its gossip has ended", EVENTUALLY, || two.gossip.0.try_wait().expect("its status").is_some());
@@ -302,7 +305,7 @@ fn a_node_joins_has_a_name_and_leaves() {
 }
 
 #[test]
-fn a_setting_that_is_taken_back_makes_no_old_record() {
+fn reverting_a_setting_still_raises_the_generation() {
     need!(no_wireguard());
 
     let one = Node::new();

@@ -34,9 +34,11 @@ fn list(document: &str, field: &str) -> Vec<Value> {
     document[field].as_array().cloned().unwrap_or_default()
 }
 
-/// Appends the kind to the job's list. Returns whether there is a kind.
+/// Appends the kind to the job's list. Returns whether `kind` is `Some`.
 fn record(kind: Option<&str>) -> bool {
-    if let Some((kind, path)) = kind.zip(std::env::var_os("SEEN_FINDINGS")) {
+    if let Some(kind) = kind
+        && let Some(path) = std::env::var_os("SEEN_FINDINGS")
+    {
         let mut file = File::options().append(true).create(true).open(path).expect("the list of kinds");
         file.write_all(format!("{kind}\n").as_bytes()).expect("a line");
     }

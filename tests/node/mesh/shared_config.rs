@@ -17,6 +17,7 @@ use kit::need;
 use kit::within;
 
 /// Runs the stand-in for the unit `node-yaml` on these machines, until exactly the keys `names` can log in to each.
+/// `names` has one letter for each key, as in `"ab"`.
 #[track_caller]
 fn follow(cluster: &Cluster, numbers: &[u8], names: &str) {
     let logins = || Vec::from_iter(numbers.iter().map(|number| activate(&cluster[*number].node.root)));

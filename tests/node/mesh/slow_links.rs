@@ -33,12 +33,12 @@ fn a_link_delays_what_fits_its_queue_and_drops_the_rest() {
     let sink = far.bind(|| UdpSocket::bind("192.0.2.2:9"));
     let payload = [0; 1000];
     let send = || source.send_to(&payload, "192.0.2.2:9").expect("a packet");
-    let arrival = || receive(|| sink.recv(&mut [0; 1000])).ok().map(|_| Instant::now());
+    let next_arrival = || receive(|| sink.recv(&mut [0; 1000])).ok().map(|_| Instant::now());
 
     // The first packet waits for ARP, which has a queue of its own.
     sink.set_read_timeout(Some(EVENTUALLY)).expect("a timeout");
     send();
-    arrival().expect("the first packet");
+    next_arrival().expect("the first packet");
     sink.set_read_timeout(Some(Duration::from_secs(3))).expect("a timeout");
 
     let link = Link::limit(&near, "wire", UPLINK);
@@ -47,7 +47,7 @@ fn a_link_delays_what_fits_its_queue_and_drops_the_rest() {
         send();
     }
     let sending = began.elapsed();
-    let arrivals = Vec::from_iter(std::iter::from_fn(arrival));
+    let arrivals = Vec::from_iter(std::iter::from_fn(next_arrival));
 
     let bytes = arrivals.len() * payload.len();
     let queued = UPLINK.queue_bytes as usize;

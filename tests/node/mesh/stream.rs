@@ -76,6 +76,7 @@ fn datagrams_stay_apart_whatever_their_size() {
     // fragment.
     for round in 0..20 {
         let sizes = [1392, 1392, 1, 0, 700, 700, 1392, 5000];
+        // `bytes` rounds its length down to a multiple of eight.
         let sent = sizes.map(|size| bytes(round, size + 8)[..size].to_vec());
         for datagram in &sent {
             source.send_to(datagram, there).expect("sent");

@@ -148,7 +148,7 @@ fn an_image_may_rename_its_units_but_not_disable_what_the_owner_uses() {
 
 /// Tags: long
 #[test]
-fn what_an_image_has_spoilt_fails_the_next_one_until_the_owner_gives_it_up() {
+fn a_unit_that_an_image_broke_fails_later_trials_until_the_owner_gives_it_up() {
     need!(no_machines());
     let site = Site::new();
     let machine = site.plan(1).units("unit.web.exec = ['sh', '-c', '[ ! -e /var/spoilt ] && exec sleep 9999']").start();

@@ -156,12 +156,12 @@ fn a_changed_peer_keeps_its_session() {
 
     // In user space the time of the handshake is computed from its age, so it may differ by a second.
     let first = before.handshake.expect("a handshake").secs();
-    let last = last.handshake.expect("a handshake").secs();
-    assert!(first.abs_diff(last) <= 1, "a new session: {first} {last}");
+    let latest = last.handshake.expect("a handshake").secs();
+    assert!(first.abs_diff(latest) <= 1, "a new session: {first} {latest}");
 }
 
 #[test]
-fn an_endpoint_that_moved_stays_where_it_was_heard() {
+fn reconciling_keeps_the_endpoint_of_a_peer_that_has_roamed() {
     need!(no_wireguard());
 
     let (one, two, _agents, _) = pair();
@@ -184,7 +184,7 @@ fn an_endpoint_that_moved_stays_where_it_was_heard() {
 }
 
 #[test]
-fn without_ipv6_below_all_is_the_same() {
+fn tunnels_work_on_hosts_with_ipv6_disabled() {
     need!(no_wireguard());
 
     let one = Node::new();
@@ -208,7 +208,7 @@ fn without_ipv6_below_all_is_the_same() {
 }
 
 #[test]
-fn a_link_in_user_space_is_no_larger_than_its_packets() {
+fn the_mtu_is_capped_only_in_user_space() {
     need!(no_wireguard());
 
     let node = Node::new();
@@ -324,7 +324,7 @@ fn a_device_that_went_away_is_absent() {
 }
 
 #[test]
-fn a_change_of_the_link_wakes() {
+fn creating_the_link_wakes_a_subscriber() {
     need!(no_wireguard());
     let node = Node::new();
     let woken = node.namespace.enter(|| {
@@ -366,6 +366,7 @@ fn the_process_in_user_space_ends_when_told_and_when_it_lost_its_link() {
     );
     assert!(agent.log().ends_with(&line), "{}", agent.log());
 
+    // A killed process leaves its socket, which the next one takes over.
     let (agent, _) = node.up_in_user_space();
     agent.signal(libc::SIGKILL);
     drop(agent);
@@ -381,7 +382,7 @@ fn the_process_in_user_space_ends_when_told_and_when_it_lost_its_link() {
 }
 
 #[test]
-fn down_takes_the_names_away_also_where_the_file_is_mounted() {
+fn down_removes_the_mesh_names_also_from_a_mounted_hosts_file() {
     need!(no_network());
     let node = Node::new();
     let path = node.root.join("etc/hosts");
@@ -393,9 +394,9 @@ fn down_takes_the_names_away_also_where_the_file_is_mounted() {
     assert_eq!(std::fs::read(&path).expect("hosts"), theirs);
 
     // Runs `wg0 --down` while /etc/hosts is a mount point. Returns its stderr, and the contents of the file.
-    let mount = |options: &str| {
+    let down_while_mounted = |preparation: &str| {
         std::fs::write(&path, &text).expect("hosts");
-        let script = format!("mount --bind '{0}' '{0}' && {options} exec \"$@\"", path.display());
+        let script = format!("mount --bind '{0}' '{0}' && {preparation} exec \"$@\"", path.display());
         let output = node.namespace.enter(|| {
             let before = ["unshare", "--mount", "sh", "-c", &script, "sh"];
             node.command_through(&before, &["wg0", "--down"]).output().expect("unshare")
@@ -403,8 +404,8 @@ fn down_takes_the_names_away_also_where_the_file_is_mounted() {
         assert!(output.status.success(), "{output:?}");
         (String::from_utf8_lossy(&output.stderr).into_owned(), std::fs::read(&path).expect("hosts"))
     };
-    assert_eq!(mount(""), (String::new(), theirs.to_vec()));
-    let (stderr, left) = mount(&format!("mount -o remount,bind,ro '{}' &&", path.display()));
+    assert_eq!(down_while_mounted(""), (String::new(), theirs.to_vec()));
+    let (stderr, left) = down_while_mounted(&format!("mount -o remount,bind,ro '{}' &&", path.display()));
     assert!(
         stderr.contains("warning: unable to take the names of the mesh out of /etc/hosts: Read-only file system"),
         "{stderr}"

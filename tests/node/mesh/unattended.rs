@@ -90,7 +90,7 @@ fn an_upgrade_replaces_the_programs_of_another_directory() {
     for name in ["clusteros-init", "initctl", "gossipd", "node-agent", "applianced"] {
         symlink(tested.join(name), site.shared.join(name)).expect("a program");
     }
-    // Bytes after its end do not change what a program does.
+    // The appended bytes mark this logd, and do not change what it does.
     let logd = std::fs::read(tested.join("logd")).expect("logd");
     kit::write_program(site.shared.join("logd"), [&logd[..], b"other"].concat());
 
@@ -109,7 +109,7 @@ fn an_upgrade_replaces_the_programs_of_another_directory() {
 }
 
 #[test]
-fn an_edit_tries_its_new_addresses_and_a_wrong_one_is_a_finding() {
+fn an_edit_tests_its_new_urls_and_a_wrong_one_is_a_finding() {
     need!(no_machines());
     let site = Site::new();
     let machine = site.plan(1).start();
@@ -158,7 +158,7 @@ fn a_failed_test_post_is_repeated_and_is_no_alert_once_it_has_arrived() {
 
 /// Tags: long
 #[test]
-fn a_muted_shutdown_hides_no_death_and_the_removal_leaves_no_alert() {
+fn a_power_cut_alerts_although_shutdowns_are_muted_and_removal_closes_the_alert() {
     need!(no_machines());
     let site = Site::new();
     let machines = [1, 2].map(|number| site.plan(number).settings(&site.alerts()).start());

@@ -25,7 +25,7 @@ fn pair(join: [&'static str; 2]) -> [Node; 2] {
 }
 
 /// Changes the node's end of the wire.
-fn change(node: &Node, change: impl AsyncFnOnce(&Links, u32) -> std::io::Result<()> + Send) {
+fn change_wire(node: &Node, change: impl AsyncFnOnce(&Links, u32) -> std::io::Result<()> + Send) {
     node.namespace.enter(|| {
         block_on(async {
             let links = Links::open()?;
@@ -40,7 +40,7 @@ fn change(node: &Node, change: impl AsyncFnOnce(&Links, u32) -> std::io::Result<
 fn renumber(node: &Node, old: &str, new: &str) {
     let old: IpAddr = old.parse().expect("an address");
     let new: IpAddr = new.parse().expect("an address");
-    change(node, async |links, wire| {
+    change_wire(node, async |links, wire| {
         links.remove_address(wire, old).await?;
         links.add_address(wire, new, if new.is_ipv4() { 24 } else { 64 }).await
     });
@@ -62,13 +62,18 @@ fn full_size_packets_pass_a_path_that_silently_drops_them() {
     need!(no_nat());
     let [one, two] = pair(["", "192.0.2.1"]);
     // A veth drops what exceeds the MTU of its receiving end by more than four bytes, and sends no ICMP.
-    change(&two, async |links, wire| links.set_mtu(wire, 1400).await);
+    change_wire(&two, async |links, wire| links.set_mtu(wire, 1400).await);
     // A veth passes a batch of packets (GSO) whatever their size, so batches are switched off.
     one.namespace.run("ip link set wire gso_max_segs 1");
     two.namespace.run("ip link set far gso_max_segs 1");
     let one = RunningNode::start(one, "");
     let two = RunningNode::start(two, "");
-    let mtu = || one.cli(&["status"]).1.split_once(" has an MTU of ")?.1.split_once(',')?.0.parse::<u32>().ok();
+    let mtu = || {
+        let status = one.cli(&["status"]).1;
+        let (_, rest) = status.split_once(" has an MTU of ")?;
+        let (number, _) = rest.split_once(',')?;
+        number.parse::<u32>().ok()
+    };
     // The path carries 1344 bytes. On a busy host a probe that is lost by chance gives less.
     wait_until("the status names the MTU", EVENTUALLY, || mtu().is_some_and(|mtu| mtu <= 1344));
     // The sizes fill a packet of the mesh's usual MTU, 1420, by IPv4 and by IPv6.
@@ -87,7 +92,7 @@ fn full_size_packets_pass_a_path_that_silently_drops_them() {
 
     // The next agent finds the routes, and removes them since the path has recovered.
     let mut one = one;
-    change(&two.node, async |links, wire| links.set_mtu(wire, 1500).await);
+    change_wire(&two.node, async |links, wire| links.set_mtu(wire, 1500).await);
     let index = one.node.index().expect("the interface");
     one.restart_agent();
     wait_until("the routes are gone", EVENTUALLY, || {
@@ -148,8 +153,8 @@ fn nodes_without_a_default_route_find_each_other_after_renumbering() {
 fn a_node_follows_the_address_of_its_dns_name() {
     need!(no_wireguard());
     let [one, two] = pair(["", "192.0.2.1"]);
-    change(&two, async |links, wire| links.add_address(wire, [192, 0, 2, 3].into(), 24).await);
-    change(&two, async |links, wire| links.add_address(wire, [192, 0, 2, 4].into(), 24).await);
+    change_wire(&two, async |links, wire| links.add_address(wire, [192, 0, 2, 3].into(), 24).await);
+    change_wire(&two, async |links, wire| links.add_address(wire, [192, 0, 2, 4].into(), 24).await);
     let hosts = two.root.join("dns");
     fs::write(&hosts, "192.0.2.3 home.test\n").expect("a file");
     // The mount namespace is that of this thread, and of the processes that it starts.

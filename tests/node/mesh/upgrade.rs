@@ -123,13 +123,16 @@ fn follow(machines: &[Machine], (mut command, log): (Process, PathBuf)) -> (Opti
     let output = fs::read_to_string(log).expect("its log");
     assert!(ended, "it does not end: {output}");
 
-    let without_time =
-        |line: &str| line.rsplit_once(" (").filter(|(_, end)| end.ends_with(" s)")).map(|(start, _)| start.to_owned());
-    let lines = output
-        .lines()
-        .filter(|line| !line.ends_with(" MB"))
-        .map(|line| without_time(line).unwrap_or_else(|| line.to_owned()));
+    let lines = output.lines().filter(|line| !line.ends_with(" MB")).map(without_time);
     (code, lines.collect::<Vec<_>>().join("\n"))
+}
+
+/// Removes a duration such as ` (12 s)` from the end of a line.
+fn without_time(line: &str) -> &str {
+    match line.rsplit_once(" (") {
+        Some((start, end)) if end.ends_with(" s)") => start,
+        _ => line,
+    }
 }
 
 #[test]

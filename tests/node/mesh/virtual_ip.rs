@@ -31,7 +31,10 @@ const HELLO: [u8; 6] = [22, 3, 1, 0, 1, 1];
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// A TCP server that answers each request with one text, until it is dropped.
-struct Server(Arc<AtomicBool>, Option<JoinHandle<()>>);
+struct Server {
+    must_stop: Arc<AtomicBool>,
+    thread: Option<JoinHandle<()>>,
+}
 
 impl Server {
     #[track_caller]
@@ -40,9 +43,9 @@ impl Server {
         listener.set_nonblocking(true).expect("a listener");
         let must_stop = Arc::new(AtomicBool::new(false));
         let answer = answer.to_owned();
-        let flag = Arc::clone(&must_stop);
+        let stop_requested = Arc::clone(&must_stop);
         let thread = std::thread::spawn(move || {
-            while !must_stop.load(Ordering::Relaxed) {
+            while !stop_requested.load(Ordering::Relaxed) {
                 while let Ok((mut stream, _)) = listener.accept() {
                     stream.set_read_timeout(Some(Duration::from_secs(5))).expect("a timeout");
                     drop(stream.read(&mut [0; 100]).and_then(|_| stream.write_all(answer.as_bytes())));
@@ -50,7 +53,7 @@ impl Server {
                 sleep(PAUSE);
             }
         });
-        Server(flag, Some(thread))
+        Server { must_stop, thread: Some(thread) }
     }
 
     fn kubelet(node: &Node) -> Server {
@@ -60,8 +63,8 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
-        drop(self.1.take().map(JoinHandle::join));
+        self.must_stop.store(true, Ordering::Relaxed);
+        drop(self.thread.take().map(JoinHandle::join));
     }
 }
 

@@ -34,12 +34,12 @@ fn greeted() -> Session {
     let mut session = session("");
     session.receive(b"\x82\xa7Command\xa9handshake\xa3Seq\x01\x81\xa7Version\x01");
     assert!(session.next(Time::ZERO).is_none());
-    drop(taken(&mut session));
+    drop(take_output(&mut session));
     session
 }
 
 /// Removes all output of the session, and returns it.
-fn taken(session: &mut Session) -> Vec<u8> {
+fn take_output(session: &mut Session) -> Vec<u8> {
     let mut bytes = Vec::new();
     while !session.output().is_empty() {
         bytes.extend_from_slice(session.output());
@@ -52,6 +52,7 @@ fn taken(session: &mut Session) -> Vec<u8> {
 fn play(name: &str, secret: &str) -> Count {
     let sections = transcript::read(name);
     let mut count = Count::default();
+    // The connection that has subscribed to events, while the transcript goes on with another.
     let mut streaming: Option<Session> = None;
     let mut current = session(secret);
     let mut last_seq = 0;
@@ -161,7 +162,7 @@ fn expressions_of_unauthenticated_clients_are_not_compiled() {
     let mut session = session("s3cret");
     session.receive(b"\x82\xa7Command\xa9handshake\xa3Seq\x01\x81\xa7Version\x01");
     assert!(session.next(Time::ZERO).is_none());
-    drop(taken(&mut session));
+    drop(take_output(&mut session));
 
     // A filter with 64 tags, each with an expression that takes much memory to compile.
     let mut request = b"\x82\xa7Command\xb0members-filtered\xa3Seq\x02\x81\xa4Tags\xde\x00\x40".to_vec();
@@ -172,6 +173,6 @@ fn expressions_of_unauthenticated_clients_are_not_compiled() {
         assert!(session.next(Time::ZERO).is_none());
     });
 
-    assert!(String::from_utf8_lossy(&taken(&mut session)).contains("Authentication required"));
+    assert!(String::from_utf8_lossy(&take_output(&mut session)).contains("Authentication required"));
     assert!(peak_bytes < 64 * 1024, "{peak_bytes} bytes");
 }

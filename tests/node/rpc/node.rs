@@ -43,8 +43,8 @@ impl Node {
 
     /// Answers one request of the session with the recorded result.
     pub fn answer(&mut self, session: &mut Session, request: NodeRequest) {
-        let error = self.expected.iter().filter(|value| value.get("Seq") != Value::Nil);
-        let error = error.map(|header| header.get("Error").text()).find(|error| !error.is_empty());
+        let headers = self.expected.iter().filter(|value| value.get("Seq") != Value::Nil);
+        let error = headers.map(|header| header.get("Error").text()).find(|error| !error.is_empty());
         let done_or_refused = || error.clone().map_or(NodeResponse::Done, NodeResponse::Refused);
         let answer = match request {
             NodeRequest::Event { .. }
@@ -77,12 +77,12 @@ impl Node {
             NodeRequest::Coordinate(_) => {
                 let at = self.expected.iter().position(|value| value.get("Coord") != Value::Nil).expect("one");
                 let body = self.expected.remove(at);
-                let coordinate = body.get("Coord");
+                let recorded = body.get("Coord");
                 let coordinate = (body.get("Ok") == Value::Bool(true)).then(|| Coordinate {
-                    adjustment: coordinate.get("Adjustment").float(),
-                    error: coordinate.get("Error").float(),
-                    height: coordinate.get("Height").float(),
-                    vec: coordinate.get("Vec").list().iter().map(Value::float).collect(),
+                    adjustment: recorded.get("Adjustment").float(),
+                    error: recorded.get("Error").float(),
+                    height: recorded.get("Height").float(),
+                    vec: recorded.get("Vec").list().iter().map(Value::float).collect(),
                 });
                 NodeResponse::Coordinate(coordinate)
             }

@@ -8,8 +8,8 @@ use kit::msgpack_value::Value;
 /// The length of the one line that was cut off when it was recorded. It holds a query whose payload is 1,100 times the
 /// letter `p`.
 const TRUNCATED_LINE_BYTES: usize = 1500;
-/// The size of the whole object in that line: the msgpack around the payload, and the payload (0x44c is 1,100).
-const TRUNCATED_OBJECT_BYTES: usize = 1 + 5 + 2 + 8 + 3 + 0x44c;
+/// The size of the whole object in that line: the msgpack around the payload, and the payload.
+const TRUNCATED_OBJECT_BYTES: usize = 1 + 5 + 2 + 8 + 3 + 1100;
 
 /// The sender.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -29,7 +29,8 @@ fn read_all(bytes: &[u8], layers: &Layers<'_>) {
         packet.messages.iter().for_each(read_message);
     }
     // The stream arrives in one, two or three pieces.
-    read_stream(bytes, 1 + bytes.len() / (1 + bytes.len() % 3), layers);
+    let pieces = 1 + bytes.len() % 3;
+    read_stream(bytes, 1 + bytes.len() / pieces, layers);
 }
 
 /// Decodes the content of a message.
@@ -67,7 +68,13 @@ fn read_stream(bytes: &[u8], size: usize, layers: &Layers<'_>) {
             Ok(Some(_)) | Err(_) => break,
         }
     }
-    bytes.chunks(size).find_map(|piece| reply.feed(piece, layers).transpose());
+
+    for piece in bytes.chunks(size) {
+        let needs_more = matches!(reply.feed(piece, layers), Ok(None));
+        if !needs_more {
+            break;
+        }
+    }
 }
 
 /// A packet of `vectors.tsv`, recorded from Serf.

@@ -70,7 +70,7 @@ impl PacketGenerator {
             _ => {
                 let mut bytes = vec![self.below(14) as u8];
                 if self.one_in(3) {
-                    bytes.splice(..0, [8]);
+                    bytes.insert(0, 8);
                 }
                 (0..1 + self.below(4)).for_each(|_| self.value(&mut bytes, 6));
                 bytes
@@ -84,13 +84,15 @@ impl PacketGenerator {
         for _ in 0..1 + self.below(8) {
             let at = self.below(bytes.len() + 1);
             let to = self.below(bytes.len() + 1);
+            let start = at.min(to);
+            let end = at.max(to);
             match self.below(5) {
                 0 => bytes.truncate(at),
                 1 => bytes.insert(at, self.0.next() as u8),
                 // Repeats up to 5000 bytes of the packet.
-                2 => bytes.extend_from_within(at.min(to)..at.max(to).min(at.min(to) + 5000)),
+                2 => bytes.extend_from_within(start..end.min(start + 5000)),
                 // Removes up to 20 bytes.
-                3 => drop(bytes.drain(at.min(to)..at.max(to).min(at.min(to) + 20))),
+                3 => drop(bytes.drain(start..end.min(start + 20))),
                 _ => {
                     if let Some(byte) = bytes.get_mut(at) {
                         *byte = self.0.next() as u8;

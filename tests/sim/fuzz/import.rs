@@ -16,9 +16,10 @@ pub fn files(bytes: &[u8]) {
         helper: bytes.len().is_multiple_of(2).then_some(helper),
         ..Context::default()
     };
+    let passwd = "www:x:33:33::/srv:\n";
     let host = Host {
         context: &context,
-        read: &|path| Ok(if path == "/etc/passwd" { "www:x:33:33::/srv:\n" } else { other }.to_owned()),
+        read: &|path| Ok(if path == "/etc/passwd" { passwd.to_owned() } else { other.to_owned() }),
         list: &|path| (path == "/app").then(|| vec!["a.ini".to_owned()]),
         exists: &|path| path.starts_with("/app"),
         is_stream: &|path| path.starts_with("/dev"),

@@ -58,8 +58,8 @@ pub fn messages(bytes: &[u8]) {
         let response = node.request(sender, request);
         if let Some(response) = response.strip_prefix(&[RESPONSE]) {
             let (_, opened) = sealed::open(sender, response).expect("a response for the sender");
-            let response: Value = serde_json::from_slice(&opened[1..]).expect("JSON");
-            assert!(response["report"].is_null() || node.membership.ledger().is_member(sender.node_id()), "{response}");
+            let body: Value = serde_json::from_slice(&opened[1..]).expect("JSON");
+            assert!(body["report"].is_null() || node.membership.ledger().is_member(sender.node_id()), "{body}");
         }
         assert!(has_member_spoken || node.valid_statements() == before, "an outsider has changed the ledger");
 
@@ -69,7 +69,9 @@ pub fn messages(bytes: &[u8]) {
         }
     }
 
-    if let Some(node) = started.filter(|node| node.stored != *STORED) {
+    if let Some(node) = started
+        && node.stored != *STORED
+    {
         let (loaded, damage) = Stored::load(node.stored.text().as_bytes(), &FIRST_KEY);
         assert_eq!(damage, None);
         assert_eq!(loaded.ledger().valid(), node.membership.ledger().valid());
@@ -189,7 +191,7 @@ impl Node {
 }
 
 #[test]
-fn a_seed_gets_behind_the_seal_and_the_signature() {
+fn a_corpus_input_passes_the_checks_of_the_seal_and_the_signature() {
     let mut node = Node::start(STORED.clone(), &MEMBERS[..2], 200);
     node.request(&NODES[1], &include_str!("corpus/membership/rotation")[1..]);
     assert_eq!(node.membership.ledger().barriers().count(), 2);

@@ -72,22 +72,23 @@ pub fn nodes(bytes: &[u8]) {
     let mut conn_ids = Vec::new();
     let from = |at: u8| SocketAddr::from(([127, 0, 0, at % 4 + 1], 17946));
     let mut rest = bytes;
-    while let Some(([what, wait, low, high], behind)) = rest.split_first_chunk() {
+    while let Some(([kind, wait, low, high], behind)) = rest.split_first_chunk() {
         let count = usize::from(u16::from_le_bytes([*low, *high])).min(behind.len());
         let (bytes, behind) = behind.split_at(count);
         rest = behind;
         now += Duration::from_millis(u64::from(*wait) * 10);
         // The low three bits of the kind select the event. The other bits select the connection or the sender.
-        let conn_id = conn_ids.get(usize::from(*what / 8) % conn_ids.len().max(1)).copied();
-        match (what % 8, conn_id) {
-            (0 | 1, _) => node.handle(now, Event::Datagram { from: from(*what / 8), bytes }, &mut rng),
-            (2, _) => conn_ids.extend(node.accept(now, from(*what / 8))),
+        let selector = *kind / 8;
+        let conn_id = conn_ids.get(usize::from(selector) % conn_ids.len().max(1)).copied();
+        match (kind % 8, conn_id) {
+            (0 | 1, _) => node.handle(now, Event::Datagram { from: from(selector), bytes }, &mut rng),
+            (2, _) => conn_ids.extend(node.accept(now, from(selector))),
             (3, _) => conn_ids.extend(node.client(now)),
             (4 | 5, Some(conn_id)) => node.handle(now, Event::Received { conn_id, bytes }, &mut rng),
             (6, Some(conn_id)) => {
                 node.handle(now, Event::Disconnected { conn_id, why: None, refused: count % 2 == 1 }, &mut rng)
             }
-            (6, None) => node.handle(now, Event::PortUnreachable { to: from(*what / 8) }, &mut rng),
+            (6, None) => node.handle(now, Event::PortUnreachable { to: from(selector) }, &mut rng),
             (7, Some(conn_id)) => node.handle(now, Event::Connected(conn_id), &mut rng),
             _ => {}
         }

@@ -208,7 +208,7 @@ pub fn values(bytes: &[u8]) {
     // An environment file: each result has a higher line number than the one before.
     let mut file = [bytes, &[0]].concat();
     let lines = bytes.split(|byte| *byte == b'\n').count();
-    let mut line = 0;
+    let mut previous = 0;
     let mut found = 0;
     for read in env_file::Assignments::new(&mut file) {
         let at = match read {
@@ -221,8 +221,8 @@ pub fn values(bytes: &[u8]) {
                 error.line
             }
         };
-        assert!(line < at && at as usize <= lines, "line {at} behind line {line}, of {lines}");
-        line = at;
+        assert!(previous < at && at as usize <= lines, "line {at} behind line {previous}, of {lines}");
+        previous = at;
         found += 1;
     }
     assert!(found <= lines);
@@ -261,8 +261,10 @@ pub fn lines(bytes: &[u8]) {
     }
     lines.finish(keep);
 
+    // An unfinished last line has gained a newline.
     let ended = bytes.is_empty() || bytes.ends_with(b"\n");
-    assert_eq!(whole.strip_suffix(if ended { &b""[..] } else { b"\n" }), Some(bytes));
+    let added: &[u8] = if ended { b"" } else { b"\n" };
+    assert_eq!(whole.strip_suffix(added), Some(bytes));
     let harmless = String::from_utf8(shown).expect("UTF-8");
     assert!(!harmless.chars().any(|letter| letter.is_control() && letter != '\t'), "{harmless:?}");
 }

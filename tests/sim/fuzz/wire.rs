@@ -32,7 +32,11 @@ pub fn packets(bytes: &[u8]) {
     let keyed = Layers { keyring: Some(&other), compress: true };
     let layers = Layers { keyring: (kind % 2 == 1).then_some(&ring), compress: false };
 
-    let _ = (Coordinate::decode(bytes), tags::decode(&tags::encode(&tags::decode(bytes))), serf(bytes));
+    // These decoders must not panic. Their results do not matter.
+    let _ = Coordinate::decode(bytes);
+    let _ = tags::decode(&tags::encode(&tags::decode(bytes)));
+    serf(bytes);
+
     // No input can be valid for a key that the fuzzer does not know.
     assert!(packet::decode(bytes, &keyed).is_err(), "opened");
     let Ok(packet) = packet::decode(bytes, &layers) else { return };
@@ -90,7 +94,7 @@ fn cut_or_whole<T: PartialEq + std::fmt::Debug>(
 ) -> Fed<T> {
     let mut whole = new();
     let mut pieces = new();
-    let came = feed(&mut whole, bytes, &Layers::default());
+    let at_once = feed(&mut whole, bytes, &Layers::default());
     let in_pieces = bytes.chunks(usize::from(cut) + 1).find_map(|piece| {
         let fed = feed(&mut pieces, piece, &Layers::default()).transpose();
         assert!(pieces.buffered_bytes() <= (2 << 20) + 300 * bytes.len(), "{} bytes held", pieces.buffered_bytes());
@@ -100,6 +104,6 @@ fn cut_or_whole<T: PartialEq + std::fmt::Debug>(
     // one.
     let is_error = |fed: &Fed<T>| matches!(fed, Err(Refusal::Malformed(_)));
     let in_pieces = in_pieces.transpose();
-    assert!(in_pieces == came || is_error(&in_pieces) && is_error(&came), "{in_pieces:?}, {came:?}");
-    came
+    assert!(in_pieces == at_once || (is_error(&in_pieces) && is_error(&at_once)), "{in_pieces:?}, {at_once:?}");
+    at_once
 }

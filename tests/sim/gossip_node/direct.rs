@@ -56,6 +56,7 @@ fn a_direct_request_reaches_the_client_that_asked_for_it_and_no_other() {
 
     // The connection is closed for a request that is too long, and for one with another label.
     let mut long = direct(&[]);
+    // An empty request ends with the four bytes of its length.
     long.splice(long.len() - 4.., (MAX_DIRECT_BYTES as u32 + 1).to_be_bytes());
     for wrong in [long, b"\xf4\x05other".to_vec()] {
         let conn_id = call(&mut world, &wrong);

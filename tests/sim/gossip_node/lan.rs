@@ -88,7 +88,7 @@ fn groups_that_began_apart_meet() {
 }
 
 #[test]
-fn a_node_that_is_alone_again_finds_the_one_that_comes() {
+fn a_node_that_has_lost_its_only_peer_finds_a_new_node() {
     let mut world = World::new(5);
     world.start(searching(7));
     world.start(searching(7));

@@ -1,4 +1,6 @@
 //! Tests whole gossip nodes in a simulated network with a simulated clock.
+//!
+//! The byte strings that clients send and receive are RPC messages in msgpack. The command names are readable in them.
 
 mod direct;
 mod lan;
@@ -30,7 +32,6 @@ fn cluster(world: &mut World, count: usize, change: impl Fn(&mut NodeConfig)) {
     assert!(took < Duration::from_secs(2), "{count} nodes took {took:?}");
 }
 
-/// The byte strings in this file are RPC messages in msgpack. Their command names are readable in them.
 #[test]
 fn a_life_from_join_to_leave_with_and_without_a_key() {
     for (seed, loss, encrypted) in [(1, 0, false), (2, 0, true), (3, 20, true)] {
@@ -64,7 +65,7 @@ fn a_life_from_join_to_leave_with_and_without_a_key() {
 }
 
 #[test]
-fn a_node_that_gossip_alone_found_goes_on_trying_its_seeds() {
+fn a_node_keeps_trying_its_seeds_after_learning_of_a_member_by_gossip() {
     let mut world = World::new(6);
     world.start(|_| {});
     world.kill(0);
@@ -89,7 +90,9 @@ fn a_network_that_was_cut_in_two_is_one_again() {
     cluster(&mut world, 8, |_| {});
     (0..8).for_each(|at| world.side(at, at % 2));
     let has_lost_other_half = |world: &World| {
-        (0..8).all(|at| (0..8).all(|other| (world.status(at, other) == Some(Status::Failed)) == (at % 2 != other % 2)))
+        let sees_failed = |at: usize, other: usize| world.status(at, other) == Some(Status::Failed);
+        let are_apart = |at: usize, other: usize| at % 2 != other % 2;
+        (0..8).all(|at| (0..8).all(|other| sees_failed(at, other) == are_apart(at, other)))
     };
     world.until("each half has lost the other", MINUTE, has_lost_other_half);
     world.run(10 * MINUTE);
@@ -109,7 +112,7 @@ fn a_network_that_was_cut_until_members_were_forgotten_is_one_again() {
 }
 
 #[test]
-fn a_lost_seed_ends_no_node() {
+fn losing_the_seed_makes_no_node_exit() {
     let mut world = World::new(15);
     cluster(&mut world, 3, |setup| {
         setup.retry_max = 2;
@@ -158,7 +161,7 @@ fn seeds_that_were_joined_are_not_asked_again() {
 }
 
 #[test]
-fn an_event_that_gossip_lost_comes_with_the_seeds() {
+fn a_lost_event_arrives_when_the_seeds_are_joined_again() {
     let mut world = World::new(14);
     cluster(&mut world, 2, |setup| {
         // One seed never answers, so all seeds are tried again. No other push/pull can deliver the lost event.
@@ -432,7 +435,7 @@ fn clients_without_the_secret_lock_no_other_client_out() {
 }
 
 #[test]
-fn a_client_that_asks_all_at_once_is_answered_in_order() {
+fn pipelined_requests_are_answered_in_order() {
     let mut world = World::new(10);
     world.start(|_| {});
     let client = world.client(0);

@@ -26,7 +26,10 @@ fn both_sides_of_a_join_with_another_key_report_it_also_to_a_later_subscriber() 
     world.start(|setup| setup.keyring = Some(keyring(7)));
     let early = subscribe(&mut world, 0);
     let other = world.client(0);
-    world.start(|setup| (setup.keyring, setup.seeds) = (Some(keyring(8)), vec!["10.0.0.0".to_owned()]));
+    world.start(|setup| {
+        setup.keyring = Some(keyring(8));
+        setup.seeds = vec!["10.0.0.0".to_owned()];
+    });
 
     world.run(Duration::from_secs(30));
     let [Problem::UnknownKey(Some(from))] = received(&world, 0, early)[..] else { panic!("not one unknown key") };
@@ -59,7 +62,10 @@ fn a_second_node_with_the_same_name_is_reported() {
     let mut world = World::new(3);
     world.start(|_| {});
     let client = subscribe(&mut world, 0);
-    world.start(|setup| (setup.serf.name, setup.seeds) = (name(0), vec!["10.0.0.0".to_owned()]));
+    world.start(|setup| {
+        setup.serf.name = name(0);
+        setup.seeds = vec!["10.0.0.0".to_owned()];
+    });
     world.run(Duration::from_secs(1));
     assert_eq!(received(&world, 0, client), [Problem::NameConflict(address(1))]);
 }

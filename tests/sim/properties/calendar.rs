@@ -43,12 +43,13 @@ fn runs(times: &Times, minute: i64) -> bool {
 /// skipped minutes, but not again at repeated ones.
 fn slow_next(times: &Times, after: i64, offset: &dyn Fn(i64) -> i64) -> Option<i64> {
     let local = |at: i64| (at + offset(at)) / 60;
-    // `highest` is the latest local minute that the clock has shown. `passed` has the minutes after it.
+    // `highest` is the latest local minute that the clock has shown.
     let before = (after - 2 * DAY_SECS..=after).step_by(60).chain([after]);
     let mut highest = before.map(local).max().unwrap();
     let first = (after / 60 + 1) * 60;
     (first..first + SEARCH_WINDOW_SECS).step_by(60).find(|at| {
         let shown = local(*at);
+        // These minutes are reached for the first time: several after a jump forward, and none after a jump back.
         let passed = highest + 1..=shown;
         highest = highest.max(shown);
         if times.follows_clock { runs(times, shown) } else { passed.into_iter().any(|minute| runs(times, minute)) }
@@ -77,10 +78,10 @@ proptest! {
         after in 1_700_000_000..4_000_000_000_i64,
         old in -48..=56_i64,
         step in select(&[0, 0, -12, -4, -2, 2, 4, 12][..]),
-        change in -3 * 1440..20 * 1440_i64,
+        minutes_to_change in -3 * 1440..20 * 1440_i64,
     ) {
         // Offsets are quarters of an hour, and the clock changes at a whole minute.
-        let change = (after / 60 + change) * 60;
+        let change = (after / 60 + minutes_to_change) * 60;
         let offset = |at: i64| 900 * if at < change { old } else { old + step };
         let schedule = match Schedule::parse(&text) {
             Ok(schedule) => schedule,

@@ -148,7 +148,7 @@ proptest! {
     }
 
     #[test]
-    fn what_is_read_twice_is_the_same(text in file()) {
+    fn parsing_a_table_is_deterministic(text in file()) {
         let once = parser::parse_table(&[("a.toml".to_owned(), text.clone())]);
         let twice = parser::parse_table(&[("a.toml".to_owned(), text)]);
         prop_assert_eq!(format!("{once:?}"), format!("{twice:?}"));
@@ -168,7 +168,7 @@ proptest! {
     }
 
     #[test]
-    fn a_datagram_says_what_its_lines_say(
+    fn each_ready_line_of_a_datagram_gives_one_notice(
         lines in vec(select(&["READY=1", "STOPPING=1", "STATUS=x", "WATCHDOG=1", "", "=", "READY=0", "\u{7}"][..]), 0..20)
     ) {
         let text = lines.join("\n");
@@ -178,7 +178,11 @@ proptest! {
     }
 
     #[test]
-    fn a_request_comes_through(unit in any::<u16>(), generation in any::<u64>(), more in 1..9_usize) {
+    fn a_request_decodes_only_with_its_generation_and_a_known_unit(
+        unit in any::<u16>(),
+        generation in any::<u64>(),
+        more in 1..9_usize,
+    ) {
         for wish in [Operation::Start, Operation::Stop, Operation::Restart, Operation::Reload] {
             let request = Request { unit: UnitId(unit), wish };
             let number = request::number(request, generation);
@@ -189,19 +193,25 @@ proptest! {
     }
 
     #[test]
-    fn a_duration_is_what_it_says(number in 0..400_000_u64, unit in select(&[("ms", 1), ("s", 1_000), ("m", 60_000)][..])) {
-        let span = Duration::from_millis(number * unit.1);
+    fn a_duration_of_up_to_a_year_parses_to_its_value(
+        number in 0..400_000_u64,
+        (suffix, millis) in select(&[("ms", 1), ("s", 1_000), ("m", 60_000)][..]),
+    ) {
+        let span = Duration::from_millis(number * millis);
         let fits = span <= Duration::from_secs(365 * 24 * 3600);
-        prop_assert_eq!(duration::parse(&format!("{number}{}", unit.0)), fits.then_some(span));
+        prop_assert_eq!(duration::parse(&format!("{number}{suffix}")), fits.then_some(span));
     }
 
     #[test]
-    fn a_size_is_what_it_says(number in any::<u64>(), unit in select(&[("K", 10), ("M", 20), ("G", 30)][..])) {
-        prop_assert_eq!(size::parse(&format!("{number}{}", unit.0)), number.checked_mul(1 << unit.1));
+    fn a_size_parses_to_its_value_unless_it_overflows(
+        number in any::<u64>(),
+        (suffix, shift) in select(&[("K", 10), ("M", 20), ("G", 30)][..]),
+    ) {
+        prop_assert_eq!(size::parse(&format!("{number}{suffix}")), number.checked_mul(1 << shift));
     }
 
     #[test]
-    fn an_assignment_is_what_stands_there(name in "[A-Za-z_][A-Za-z0-9_]{0,8}", text in "[ !#-&(-\\[\\]-_a-~]{0,20}", blanks in "[ \t]{0,3}") {
+    fn a_single_quoted_value_is_read_literally(name in "[A-Za-z_][A-Za-z0-9_]{0,8}", text in "[ !#-&(-\\[\\]-_a-~]{0,20}", blanks in "[ \t]{0,3}") {
         // Between single quotes every byte is literal.
         let mut file = format!("{blanks}{name}='{text}'{blanks}\0").into_bytes();
         let read: Vec<_> = env_file::Assignments::new(&mut file).collect();
@@ -288,7 +298,7 @@ proptest! {
     #![proptest_config(cases(200))]
 
     #[test]
-    fn a_record_is_what_its_node_has_signed(
+    fn a_record_with_tampered_tags_is_refused(
         tags in vec((select(&clusteros_init::mesh::record::TAGS[..]), tag_value()), 1..4)
     ) {
         let lines: Vec<String> = tags.iter().map(|(tag, value)| format!("{tag}={value}")).collect();

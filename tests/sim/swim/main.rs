@@ -250,9 +250,9 @@ fn lossy_span(nodes: usize) -> Duration {
 
 /// Runs a scene several times, since one run means little in a small cluster. Returns the median, the
 /// smallest and the largest time.
-fn repeat_runs(seed: u64, nodes: usize, life: impl Fn(u64) -> Duration) -> [Duration; 3] {
+fn repeat_runs(seed: u64, nodes: usize, scene: impl Fn(u64) -> Duration) -> [Duration; 3] {
     let runs = (1000 / nodes).clamp(1, 50) as u64;
-    let mut all: Vec<_> = (0..runs).map(|number| life(seed.wrapping_add(number))).collect();
+    let mut all: Vec<_> = (0..runs).map(|number| scene(seed.wrapping_add(number))).collect();
     all.sort();
     [all[all.len() / 2], all[0], all[all.len() - 1]]
 }
@@ -261,10 +261,11 @@ fn repeat_runs(seed: u64, nodes: usize, life: impl Fn(u64) -> Duration) -> [Dura
 fn killed(seed: u64, nodes: usize, host: bool) -> SceneResult {
     let all = repeat_runs(seed, nodes, |seed| scenes::kill(seed, nodes, host)[1]);
     let [median, least, most] = all.map(secs);
-    let [middle, first, last] = all.map(|span| span.as_secs_f64());
+    let [median_secs, least_secs, most_secs] = all.map(|span| span.as_secs_f64());
     let text = format!("all know after {least} to {most}, mostly {median}");
     let what = if host { "silence" } else { "kill" };
-    let figures = [(what.to_owned(), middle), (format!("{what} least"), first), (format!("{what} most"), last)];
+    let figures =
+        [(what.to_owned(), median_secs), (format!("{what} least"), least_secs), (format!("{what} most"), most_secs)];
     SceneResult { text, figures: figures.into() }
 }
 
@@ -289,8 +290,8 @@ fn false_failures(seed: u64, nodes: usize, percent: u32, span: Duration) -> Scen
     let incidents = || all.iter().map(|FalseFailures { incidents, .. }| *incidents);
     let wrong = incidents().sum::<usize>();
     let most = incidents().max().unwrap_or_default();
-    let [median, longest] = [spans.len() / 2, spans.len().wrapping_sub(1)].map(|at| spans.get(at).copied());
-    let [median, longest] = [median, longest].map(Option::unwrap_or_default);
+    let median = spans.get(spans.len() / 2).copied().unwrap_or_default();
+    let longest = spans.last().copied().unwrap_or_default();
 
     let text = match wrong {
         0 => "no member is believed dead".to_owned(),

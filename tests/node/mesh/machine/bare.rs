@@ -43,7 +43,8 @@ pub fn set_clock(root: &Path) {
     write(&root.join("run/cluster-os/clock.json"), init::clock_step(init::host_uptime()));
 }
 
-/// Does what the unit `node-yaml` does. Returns the names of the keys that can log in, or `None` during a trial.
+/// Does what the unit `node-yaml` does. Returns the names of the keys that can log in, or `None` during a trial. A name
+/// is the one letter that ends the line of its key.
 pub fn activate(root: &Path) -> Option<String> {
     let paths = Paths::new(root.to_owned());
     let lock = Lock::take(&paths).expect("the lock");

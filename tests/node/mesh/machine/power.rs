@@ -117,14 +117,14 @@ impl Firmware {
                     }
                     done.send(()).expect("the test");
                 }
-                Err(mpsc::RecvTimeoutError::Timeout) => self.follow(),
+                Err(mpsc::RecvTimeoutError::Timeout) => self.reboot_if_ended(),
                 Ok(Request::End) | Err(mpsc::RecvTimeoutError::Disconnected) => return self.cut(),
             }
         }
     }
 
     /// Notices that PID 1 has ended, and boots again after the plan's reboot time.
-    fn follow(&mut self) {
+    fn reboot_if_ended(&mut self) {
         if let State::Running(parent) = &mut self.state
             && parent.try_wait().expect("its status").is_some()
         {
@@ -184,7 +184,8 @@ impl Firmware {
         let State::Running(mut parent) = std::mem::replace(&mut self.state, State::Off) else { return };
         lock(&self.observed).parent = None;
 
-        // The parent ends after the last process of the machine. It may not have forked yet.
+        // The parent ends after the last process of the machine. The kill is repeated, because the parent may not have
+        // forked PID 1 yet.
         while parent.try_wait().expect("its status").is_none() {
             for pid in kit::children(parent.id().cast_signed()) {
                 kill(Pid::from_raw(pid), Signal::SIGKILL).unwrap_or_default();

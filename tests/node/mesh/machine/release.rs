@@ -52,13 +52,17 @@ pub fn sign(directory: &Path) {
     let fields = |all: &[&[u8]]| -> Vec<u8> {
         all.iter().flat_map(|field| [&(field.len() as u32).to_be_bytes()[..], field].concat()).collect()
     };
+
     let digest = Sha512::digest(fs::read(directory.join("new.upgrade")).expect("a release"));
     let namespace_and_hash = fields(&[b"clusteros-upgrade", b"", b"sha512"]);
-    let signature = key().sign(&[&b"SSHSIG"[..], &namespace_and_hash, &fields(&[&digest])].concat()).to_bytes();
-    let typed = |bytes: &[u8]| fields(&[&fields(&[b"ssh-ed25519", bytes])]);
-    let blob =
-        [&b"SSHSIG\0\0\0\x01"[..], &typed(key().verifying_key().as_bytes()), &namespace_and_hash, &typed(&signature)]
-            .concat();
+    let signed_data = [&b"SSHSIG"[..], &namespace_and_hash, &fields(&[&digest])].concat();
+    let signature = key().sign(&signed_data).to_bytes();
+
+    // The public key and the signature are each one field, which holds the name of the algorithm and the bytes.
+    let with_algorithm = |bytes: &[u8]| fields(&[&fields(&[b"ssh-ed25519", bytes])]);
+    let key_field = with_algorithm(key().verifying_key().as_bytes());
+    let signature_field = with_algorithm(&signature);
+    let blob = [&b"SSHSIG\0\0\0\x01"[..], &key_field, &namespace_and_hash, &signature_field].concat();
     let text = format!("-----BEGIN SSH SIGNATURE-----\n{}\n-----END SSH SIGNATURE-----\n", STANDARD.encode(blob));
     fs::write(directory.join("new.upgrade.sig"), text).expect("a signature");
 }

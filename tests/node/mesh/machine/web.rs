@@ -24,13 +24,14 @@ fn listen(namespace: &Namespace, port: u16, answer: impl Fn(String, String) -> (
         let mut reader = BufReader::new(&client);
         let mut head = String::new();
         let mut body = String::new();
+        // The head ends with an empty line.
         while reader.read_line(&mut head)? > 0 && !head.ends_with("\r\n\r\n") {}
         let length = head.lines().find_map(|line| line.to_lowercase().strip_prefix("content-length: ")?.parse().ok());
         reader.take(length.unwrap_or(0)).read_to_string(&mut body)?;
 
-        let (status, body) = answer(head, body);
-        let fields = format!("Connection: close\r\nRetry-After: 7\r\nLocation: /\r\nContent-Length: {}", body.len());
-        client.write_all(&[format!("HTTP/1.1 {status} X\r\n{fields}\r\n\r\n").into_bytes(), body].concat())
+        let (status, reply) = answer(head, body);
+        let fields = format!("Connection: close\r\nRetry-After: 7\r\nLocation: /\r\nContent-Length: {}", reply.len());
+        client.write_all(&[format!("HTTP/1.1 {status} X\r\n{fields}\r\n\r\n").into_bytes(), reply].concat())
     };
 
     let listener = namespace.bind(|| TcpListener::bind(("0.0.0.0", port)));

@@ -129,18 +129,19 @@ fn the_cost_at_rest() {
     let count = number("REST_NODES", 10);
     let minutes = number("REST_MINUTES", CONFIG_MINUTES_PER_PEER * (count - 1));
     let directory = kit::directory("cost");
-    let (with, receiver) = machines(count, &directory);
-    let mut clusters = [Cluster::new(count), with];
+    let (with_features, receiver) = machines(count, &directory);
+    let mut clusters = [Cluster::new(count), with_features];
     for cluster in &mut clusters {
         (1..=count).for_each(|at| cluster[at].restart_agent());
     }
-    let with = &clusters[1];
+    let with_features = &clusters[1];
     let heartbeats = || receiver.requests().iter().filter(|(head, _)| head.starts_with("GET /pulse ")).count();
     wait_until("the first heartbeat", EVENTUALLY, || heartbeats() > 0);
 
     let measure_all = |value: &dyn Fn(&RunningNode) -> f64| -> Figures {
         clusters.each_ref().map(|cluster| (1..=count).map(|at| value(&cluster[at])).collect())
     };
+    // Returns the bytes per second of each node while `during` runs, and the seconds that it took.
     let traffic = |during: &dyn Fn()| {
         let before = measure_all(&bytes);
         let began = Instant::now();
@@ -149,7 +150,7 @@ fn the_cost_at_rest() {
         (combine(&measure_all(&bytes), &before, |after, before| (after - before) / seconds), seconds)
     };
     let (polling, seconds) = traffic(&|| {
-        (1..=count).for_each(|at| drop(with.run(at, &["upgrade", "--channel"])));
+        (1..=count).for_each(|at| drop(with_features.run(at, &["upgrade", "--channel"])));
         thread::sleep(TAIL);
     });
     let (resting, _) = traffic(&|| thread::sleep(Duration::from_secs(60 * u64::from(minutes))));
@@ -157,7 +158,8 @@ fn the_cost_at_rest() {
     let share = seconds / CHANNEL_INTERVAL.as_secs_f64();
     let total = combine(&polling, &resting, |polling, resting| share * polling + (1.0 - share) * resting);
 
-    let nodes_where = |holds: &dyn Fn(&RunningNode) -> bool| Vec::from_iter((1..=count).filter(|at| holds(&with[*at])));
+    let nodes_where =
+        |holds: &dyn Fn(&RunningNode) -> bool| Vec::from_iter((1..=count).filter(|at| holds(&with_features[*at])));
     let senders = nodes_where(&|it| it.log().contains("this node sends the alerts now"));
     let keepers = nodes_where(&|it| it.log().contains("the channel has 1 for "));
     eprintln!("counted from 1, the sender is {senders:?}, and the keepers are {keepers:?}");
@@ -168,11 +170,11 @@ fn the_cost_at_rest() {
         report("resident memory, kB", &measure_all(&|it| kilobytes(it, "VmRSS:"))),
     ];
     report("its anonymous part, kB", &measure_all(&|it| kilobytes(it, "RssAnon:")));
-    eprint!("{}", with[1].cli(&["nodes"]).1);
+    eprint!("{}", with_features[1].cli(&["nodes"]).1);
     fs::remove_dir_all(directory).expect("removed");
 
     assert!(nodes_where(&|it| history(&paths(it)).in_force().is_none()).is_empty(), "cluster.yaml is not in force");
-    assert_eq!(keepers.len(), 2, "{}", with[1].log());
+    assert_eq!(keepers.len(), 2, "{}", with_features[1].log());
     assert!(heartbeats() > usize::from(minutes / 6), "the heartbeat has stopped");
     assert_eq!(receiver.requests().len(), heartbeats(), "the cluster was not at rest: {:?}", receiver.requests());
     assert!(ratios.iter().all(|ratio| *ratio <= MAX_RATIO), "{ratios:.3?}");

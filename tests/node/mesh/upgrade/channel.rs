@@ -55,7 +55,8 @@ fn run_until(machines: &[Machine], what: &str, holds: impl Fn(&[Machine]) -> boo
     let mut command = read_channel();
     let held = within(EVENTUALLY, || {
         let rebooting = || machines.iter().filter(|machine| !machine.is_settled()).count();
-        assert!(!within(Duration::from_secs(2), || rebooting() > 1), "two machines reboot at once");
+        let has_overlap = within(Duration::from_secs(2), || rebooting() > 1);
+        assert!(!has_overlap, "two machines reboot at once");
 
         let is_done = rebooting() == 0 && holds(machines);
         if !is_done && machines[0].is_settled() && command.0.try_wait().expect("its status").is_some() {

@@ -62,7 +62,7 @@ fn each_reading_of_a_channel_checks_its_index_its_file_and_the_signer() {
 }
 
 #[test]
-fn a_replaced_release_makes_room_and_too_many_are_reported() {
+fn a_replaced_release_frees_its_space_and_frequent_replacements_are_reported() {
     need!(no_machines());
     let site = Site::new();
     let machine = start(&site, "3d");
@@ -100,7 +100,7 @@ fn a_barred_release_stays_in_the_status_with_a_command_that_installs_it() {
 }
 
 #[test]
-fn the_owner_upgrades_one_machine_which_soaks_and_is_warned_before_all() {
+fn a_single_upgraded_machine_soaks_and_upgrading_the_rest_early_gives_a_warning() {
     need!(no_machines());
     let site = Site::new();
     let channel = site.channel("3d").replace("soak: 0s", "soak: 1h").replace("* * * * *", "0 0 29 2 *");
