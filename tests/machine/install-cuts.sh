@@ -36,8 +36,8 @@ prepare() {
 }
 is_on_disk() { shows 'this node was installed on /dev/vdb before'; }
 
-# `cut DISKS TEXT SECONDS` boots from the saved DISKS, and cuts the power within SECONDS after the console shows TEXT.
-cut() {
+# `cut_power DISKS TEXT SECONDS` boots from the saved DISKS, and cuts the power within SECONDS after the console shows TEXT.
+cut_power() {
     power_off || return
     rm -rf "$run/disks" || return
     cp -a --sparse=always "$run/$1" "$run/disks" || return
@@ -64,9 +64,9 @@ alone() {
 check disks prepare
 for ((round = 1; round <= ${1:-20} && failed == 0; round++)); do
     if ((round % 2)); then
-        check "preparing-$round" cut empty 'screen is up' 4
+        check "preparing-$round" cut_power empty 'screen is up' 4
     else
-        check "moving-$round" cut prepared 'moving this node to' 2
+        check "moving-$round" cut_power prepared 'moving this node to' 2
     fi
 done
 [ "$failed" != 0 ] || check disk-without-stick alone

@@ -71,7 +71,7 @@ connects() { within 120 is_connected >/dev/null 2>&1 || because "not connected: 
 # `finds HOST PATTERN` waits for a line of the status, and sets `line`.
 finds() {
     within "$generous" status_matches "$1" "$2" || because "$1 does not say '$2': $(status "$1")" || return
-    line=$(status "$1" | grep -E -- "$2" | tail -n 1)
+    line=$(grep -E -- "$2" <<<"$(status "$1")" | tail -n 1)
 }
 
 # `types HOST` runs the command with which `line` ends: the one after "run", or after the last colon.
@@ -259,7 +259,7 @@ taken_gossip_port() {
 # A service that is ordered after the node finds the interface up.
 mesh_for_later_services() {
     stop_as_for_a_boot || return
-    on_host "$pc" systemd-run --wait --property={Wants,After}=clusteros-node.service test -e /run/cluster-os/peers.json || return
+    on_host "$pc" systemd-run --service-type=oneshot --property={Wants,After}=clusteros-node.service test -e /run/cluster-os/peers.json || return
     connects
 }
 

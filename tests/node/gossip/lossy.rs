@@ -197,7 +197,7 @@ fn loss_delay_and_reordering_split_no_cluster() {
 
     for (cluster, count) in clusters.iter().zip(&counts) {
         let limit = 2 * counts[SERF_CLUSTER_INDEX] + AGENT_PAIRS;
-        assert!(*count <= limit, "{}: {count} times failed, of which {limit} are serf's own", cluster.title);
+        assert!(*count <= limit, "{}: {count} times failed; the limit is {limit}", cluster.title);
     }
 }
 

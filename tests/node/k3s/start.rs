@@ -340,7 +340,7 @@ fn a_further_server_joins_the_server_that_gossip_shows() {
 
     let of_first = yaml(&first);
     let of_second = yaml(&second);
-    assert!(of_first.contains("cluster-init: true\n"), "{of_second}");
+    assert!(of_first.contains("cluster-init: true\n"), "{of_first}");
     assert!(!of_second.contains("cluster-init"), "{of_second}");
     assert!(of_second.contains("server: \"https://10.42.0.7:6443\"\n"), "{of_second}");
 
