@@ -40,8 +40,8 @@ for number in 1 2 3 4 5 6 7 8 9; do
     timeout --foreground 60 bash text >out 2>&1 </dev/null
     # Succeeds if each expected line begins a line of the output, in order. Runs of spaces count as one.
     if awk 'NR == FNR { want[NR] = $0; count = NR; next }
-            { line = $0; gsub(/ +/, " ", line); first = want[at + 1]; gsub(/ +/, " ", first) }
-            at < count && index(line, first) == 1 { at++ }
+            { line = $0; gsub(/ +/, " ", line); expected = want[at + 1]; gsub(/ +/, " ", expected) }
+            at < count && index(line, expected) == 1 { at++ }
             END { exit at != count }' want out; then
         passed=$((passed + 1))
         echo "ok example $number"
@@ -51,6 +51,7 @@ for number in 1 2 3 4 5 6 7 8 9; do
         sed 's/^/    /' out
     fi
 done
+# It is a failure if fewer than two examples were found.
 [ "$((passed + failed))" -ge 2 ] || failed=$((failed + 1))
 echo "$passed passed, $failed failed, 0 skipped"
 [ "$failed" = 0 ]

@@ -82,38 +82,38 @@ start() {
         --rootfs "$root" /usr/bin/clusteros-init --budget 50s || return
     init=$(podman inspect --format '{{.State.Pid}}' services)
 }
-# `in_it COMMAND...` runs COMMAND in the container, whose PID 1 is $init. It is faster than `podman exec`.
+# `in_container COMMAND...` runs COMMAND in the container, whose PID 1 is $init. It is faster than `podman exec`.
 init=
-in_it() { nsenter --target "$init" --all -- "$@"; }
+in_container() { nsenter --target "$init" --all -- "$@"; }
 all_up() { podman exec services initctl status >/dev/null; }
-comes_up() { within "$generous" all_up || because "$(in_it initctl status)"; }
+comes_up() { within "$generous" all_up || because "$(in_container initctl status)"; }
 
 # --- one request for each service ----------------------------------------------------------------------------------
 
-ask_nginx() { in_it curl -sf http://127.0.0.1/ | grep -i nginx; }
-ask_php() { in_it nc -zU /run/php/php8.2-fpm.sock; }
-ask_postgres() { in_it su postgres -c 'psql -tAc "select 6 * 7"' | grep 42; }
-ask_pgbouncer() { in_it su postgres -c 'psql -p 6432 -tAc "show version" pgbouncer' | grep -i pgbouncer; }
-ask_postfix() { in_it sh -c 'echo QUIT | nc -w 5 127.0.0.1 25' | grep '^220'; }
-ask_cron() { in_it pgrep -x cron; }
-ask_sshd() { in_it sh -c 'echo | nc -w 5 127.0.0.1 22' | grep SSH-2; }
-ask_unbound() { in_it dig +time=2 +tries=1 @127.0.0.1 localhost | grep NOERROR; }
-ask_redis() { in_it redis-cli ping | grep PONG; }
+ask_nginx() { in_container curl -sf http://127.0.0.1/ | grep -i nginx; }
+ask_php() { in_container nc -zU /run/php/php8.2-fpm.sock; }
+ask_postgres() { in_container su postgres -c 'psql -tAc "select 6 * 7"' | grep 42; }
+ask_pgbouncer() { in_container su postgres -c 'psql -p 6432 -tAc "show version" pgbouncer' | grep -i pgbouncer; }
+ask_postfix() { in_container sh -c 'echo QUIT | nc -w 5 127.0.0.1 25' | grep '^220'; }
+ask_cron() { in_container pgrep -x cron; }
+ask_sshd() { in_container sh -c 'echo | nc -w 5 127.0.0.1 22' | grep SSH-2; }
+ask_unbound() { in_container dig +time=2 +tries=1 @127.0.0.1 localhost | grep NOERROR; }
+ask_redis() { in_container redis-cli ping | grep PONG; }
 ask_rsyslog() {
     local word=$RANDOM-$RANDOM
     # This wait runs out while the service is off. The callers repeat the request.
-    in_it logger "$word" || return
-    within 5 in_it grep -q "$word" /var/log/syslog
+    in_container logger "$word" || return
+    within 5 in_container grep -q "$word" /var/log/syslog
 }
-ask_haproxy() { in_it sh -c 'echo "show info" | nc -w 5 -U /run/haproxy/admin.sock' | grep '^Name: HAProxy'; }
-ask_gunicorn() { in_it curl -sf http://127.0.0.1:8000/ | grep hello; }
+ask_haproxy() { in_container sh -c 'echo "show info" | nc -w 5 -U /run/haproxy/admin.sock' | grep '^Name: HAProxy'; }
+ask_gunicorn() { in_container curl -sf http://127.0.0.1:8000/ | grep hello; }
 
-# `known NAME FILTER` applies a jq filter to the JSON status of the unit NAME. The exit status of `initctl status` is
-# ignored, because it reflects all units.
-known() { jq -er ".units[] | select(.name == \"$1\") | $2" < <(in_it initctl status --json); }
-is_up() { [ "$(known "$1" .state)" = up ]; }
-# `other_process NAME PID` succeeds if the unit is up with a process other than PID.
-other_process() { known "$1" "select(.state == \"up\" and .pid != $2)"; }
+# `unit_field NAME FILTER` applies a jq filter to the JSON status of the unit NAME. The exit status of
+# `initctl status` is ignored, because it reflects all units.
+unit_field() { jq -er ".units[] | select(.name == \"$1\") | $2" < <(in_container initctl status --json); }
+is_up() { [ "$(unit_field "$1" .state)" = up ]; }
+# `has_new_process NAME PID` succeeds if the unit is up with a process other than PID.
+has_new_process() { unit_field "$1" "select(.state == \"up\" and .pid != $2)"; }
 
 # `has_reload_signal NAME` succeeds if the unit's section in the table has the key `reload-signal`.
 has_reload_signal() {
@@ -124,21 +124,21 @@ has_reload_signal() {
 # `service NAME` checks that the service answers after a reload, a crash, and a stop and a start.
 service() {
     local name=$1 process
-    within "$generous" "ask_$name" || because "it does not answer: $(in_it initctl status "$name")" || return
+    within "$generous" "ask_$name" || because "it does not answer: $(in_container initctl status "$name")" || return
     if has_reload_signal "$name"; then
-        in_it initctl reload "$name" || because "it cannot be reloaded" || return
-        within "$generous" "ask_$name" || because "it does not answer after a reload: $(in_it initctl status "$name")" || return
-        is_up "$name" || because "a reload ended it: $(in_it initctl status "$name")" || return
+        in_container initctl reload "$name" || because "it cannot be reloaded" || return
+        within "$generous" "ask_$name" || because "it does not answer after a reload: $(in_container initctl status "$name")" || return
+        is_up "$name" || because "a reload ended it: $(in_container initctl status "$name")" || return
     fi
 
-    process=$(known "$name" .pid) && in_it kill -9 "$process" || because "it has no process" || return
-    within "$generous" other_process "$name" "$process" || because "it is not up after a crash: $(in_it initctl status "$name")" || return
-    within "$generous" "ask_$name" || because "it does not answer after a crash: $(in_it initctl status "$name")" || return
+    process=$(unit_field "$name" .pid) && in_container kill -9 "$process" || because "it has no process" || return
+    within "$generous" has_new_process "$name" "$process" || because "it is not up after a crash: $(in_container initctl status "$name")" || return
+    within "$generous" "ask_$name" || because "it does not answer after a crash: $(in_container initctl status "$name")" || return
 
-    in_it initctl stop "$name" --wait || because "it does not stop: $(in_it initctl status "$name")" || return
+    in_container initctl stop "$name" --wait || because "it does not stop: $(in_container initctl status "$name")" || return
     ! "ask_$name" || because "it is off and answers" || return
 
-    in_it initctl start "$name" --wait || because "it does not start again: $(in_it initctl status "$name")" || return
+    in_container initctl start "$name" --wait || because "it does not start again: $(in_container initctl status "$name")" || return
     within "$generous" "ask_$name" || because "it does not answer after a start"
 }
 
@@ -161,43 +161,43 @@ start_application() {
         health = { probe = ["curl", "-sfo", "/dev/null", "http://127.0.0.1:8000/"], every = "200ms", timeout = "1s" }
     ' || return
     within "$generous" ask_postgres || return
-    in_it su postgres -c 'psql --set=ON_ERROR_STOP=1' <<SQL
+    in_container su postgres -c 'psql --set=ON_ERROR_STOP=1' <<SQL
 drop database if exists app;
 drop role if exists app;
 create role app login password '$password';
 create database app owner app;
 SQL
 }
-job_has_run() { in_it initctl status | grep -E '^backup +job .*exit 0; next in'; }
+job_has_run() { in_container initctl status | grep -E '^backup +job .*exit 0; next in'; }
 back_up() {
     local database
-    database=$(known postgres .pid)
+    database=$(unit_field postgres .pid)
     # The job must keep its schedule of two seconds.
-    within 10 job_has_run || because "no run succeeds: $(in_it initctl status backup)" || return
-    in_it grep 'dump complete' /var/backups/app/app.sql || because "the backup is not whole" || return
-    [ "$(known postgres .pid)" = "$database" ] || because "a backup ended the database"
+    within 10 job_has_run || because "no run succeeds: $(in_container initctl status backup)" || return
+    in_container grep 'dump complete' /var/backups/app/app.sql || because "the backup is not whole" || return
+    [ "$(unit_field postgres .pid)" = "$database" ] || because "a backup ended the database"
 }
-shows_failed_probe() { in_it initctl status app | grep 'health probe has failed'; }
+shows_failed_probe() { in_container initctl status app | grep 'health probe has failed'; }
 notice_a_hanging_worker() {
     local process
-    process=$(known app .pid) && in_it pkill -STOP -P "$process" || because "there is no worker" || return
+    process=$(unit_field app .pid) && in_container pkill -STOP -P "$process" || because "there is no worker" || return
     # These limits follow from the probe's interval.
-    within 10 shows_failed_probe || because "the status shows no failed probe: $(in_it initctl status app)" || return
-    within 20 other_process app "$process" || because "it is not started again: $(in_it initctl status app)" || return
-    within "$generous" ask_gunicorn || because "it does not answer: $(in_it initctl status app)"
+    within 10 shows_failed_probe || because "the status shows no failed probe: $(in_container initctl status app)" || return
+    within 20 has_new_process app "$process" || because "it is not started again: $(in_container initctl status app)" || return
+    within "$generous" ask_gunicorn || because "it does not answer: $(in_container initctl status app)"
 }
 # `follow NAME` checks that PID 1 tracks the main process of a service that daemonises, across a reload and a crash.
 follow() {
     local name=$1 process
-    within "$generous" "ask_$name" || because "it does not answer: $(in_it initctl status "$name")" || return
-    process=$(known "$name" .pid) && in_it initctl reload "$name" || because "it cannot be reloaded" || return
-    within "$generous" "ask_$name" || because "it does not answer after a reload: $(in_it initctl status "$name")" || return
-    [ "$(known "$name" .pid)" = "$process" ] && in_it kill -9 "$process" || because "a reload ended it" || return
+    within "$generous" "ask_$name" || because "it does not answer: $(in_container initctl status "$name")" || return
+    process=$(unit_field "$name" .pid) && in_container initctl reload "$name" || because "it cannot be reloaded" || return
+    within "$generous" "ask_$name" || because "it does not answer after a reload: $(in_container initctl status "$name")" || return
+    [ "$(unit_field "$name" .pid)" = "$process" ] && in_container kill -9 "$process" || because "a reload ended it" || return
     # This wait is shorter than PID 1's timers of 30 s, which would hide a missed exit.
-    within 20 other_process "$name" "$process" || because "it is not up after a crash: $(in_it initctl status "$name")" || return
-    within "$generous" "ask_$name" || because "it does not answer after a crash: $(in_it initctl status "$name")"
+    within 20 has_new_process "$name" "$process" || because "it is not up after a crash: $(in_container initctl status "$name")" || return
+    within "$generous" "ask_$name" || because "it does not answer after a crash: $(in_container initctl status "$name")"
 }
-postfix_logs() { in_it initctl logs syslog | grep "postfix/master.*$1"; }
+postfix_logs() { in_container initctl logs syslog | grep "postfix/master.*$1"; }
 log_by_syslog() {
     local line
     for line in 'daemon started' reload; do
@@ -207,8 +207,8 @@ log_by_syslog() {
 # Checks that the password appears in no process list, status, log or runtime file. grep runs outside the container,
 # because its own command line contains the password.
 keep_the_password() {
-    in_it curl -sf http://127.0.0.1:8000/database | grep 42 || because "the application cannot use the password" || return
-    in_it sh -c 'ps axww; initctl status; initctl status --json; initctl metrics; initctl logs
+    in_container curl -sf http://127.0.0.1:8000/database | grep 42 || because "the application cannot use the password" || return
+    in_container sh -c 'ps axww; initctl status; initctl status --json; initctl metrics; initctl logs
         find /run /var/log -type f -exec cat {} +' >"$scratch/shown" || true
     podman logs services >>"$scratch/shown" 2>&1
     grep -a 'gunicorn.*app:app' "$scratch/shown" || because "the output of ps is missing" || return

@@ -99,8 +99,8 @@ builds() {
 health_is() { [ "$(docker inspect --format '{{.State.Health.Status}}' app)" = "$1" ]; }
 count_is() { [ "$(docker exec app supervisorctl status | grep -c " $1 ")" = "$2" ]; }
 
-# `lives ARGUMENT...` runs a container through a failure of its workers, their repair, and a stop.
-lives() {
+# `run_lifecycle ARGUMENT...` runs a container through a failure of its workers, their repair, and a stop.
+run_lifecycle() {
     local status=0
     docker run --detach --name app --network none "$@" &&
         within "$generous" health_is healthy &&
@@ -137,8 +137,8 @@ builds_alpine() {
     docker build --network none --tag busybox-only "$context"
 }
 
-# `lives_on_alpine COMMAND...` expects the socket and the log that Alpine's main file names, and no warning.
-lives_on_alpine() {
+# `run_lifecycle_on_alpine COMMAND...` expects the socket and the log that Alpine's main file names, and no warning.
+run_lifecycle_on_alpine() {
     local status=0
     docker run --detach --pull never --name app --network none busybox-only "$@" &&
         within "$generous" health_is healthy &&
@@ -161,10 +161,10 @@ if [ "$(id -u)" != 0 ] || ! command -v debootstrap >/dev/null || ! engine_start 
     exit
 fi
 check images builds
-check initctl lives after
-check read-only lives --read-only --user 12345 after
-check supervisord lives before
+check initctl run_lifecycle after
+check read-only run_lifecycle --read-only --user 12345 after
+check supervisord run_lifecycle before
 check alpine-image builds_alpine
-check alpine-named-file lives_on_alpine /usr/bin/supervisord -n -c /etc/supervisord.conf
-check alpine-default-file lives_on_alpine supervisord -n
+check alpine-named-file run_lifecycle_on_alpine /usr/bin/supervisord -n -c /etc/supervisord.conf
+check alpine-default-file run_lifecycle_on_alpine supervisord -n
 summary

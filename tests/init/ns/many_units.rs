@@ -29,13 +29,20 @@ fn table() -> String {
     (0..MAX_UNITS).map(unit).collect()
 }
 
-/// The number of units that are up, and their pids.
-fn up(node: &Node) -> (usize, Vec<String>) {
+/// The lines of the status document whose units are up.
+fn lines_of_up_units(node: &Node) -> Vec<String> {
     let status = node.read("run/cluster-os/status.json");
     let is_up = |line: &&str| line.split("\"state\":\"").nth(1).is_some_and(|rest| rest.starts_with("up\""));
+    status.lines().filter(|line| line.starts_with("{\"name\":")).filter(is_up).map(str::to_owned).collect()
+}
+
+fn count_up(node: &Node) -> usize {
+    lines_of_up_units(node).len()
+}
+
+fn pids_of_up_units(node: &Node) -> Vec<String> {
     let pid = |line: &str| line.split("\"pid\":").nth(1).and_then(|rest| rest.split(',').next()).map(str::to_owned);
-    let up: Vec<&str> = status.lines().filter(|line| line.starts_with("{\"name\":")).filter(is_up).collect();
-    (up.len(), up.into_iter().filter_map(pid).collect())
+    lines_of_up_units(node).iter().map(String::as_str).filter_map(pid).collect()
 }
 
 /// Checks that each unit has only the descriptors 0, 1 and 2, and its own pipe as 1.
@@ -57,7 +64,7 @@ fn a_thousand_units_come_up_are_taken_over_and_go_down_in_order() {
     let limited = "sh -c 'ulimit -Sn 1024; exec \"$0\" \"$@\"' {}";
     let mut node = Plan::new("many").table(&table()).arguments(LONG_BUDGET).started_as(limited).start();
     // The count includes `logd`.
-    wait_until("all are up", EVENTUALLY, || up(&node).0 == MAX_UNITS + 1);
+    wait_until("all are up", EVENTUALLY, || count_up(&node) == MAX_UNITS + 1);
     assert_only_own_descriptors(&node);
     assert_eq!(node.read("limit"), "1024\n");
 
@@ -71,13 +78,13 @@ fn a_thousand_units_come_up_are_taken_over_and_go_down_in_order() {
     assert_eq!(initctl(&["restart", &last, "--pid", &pid]).0, Some(0));
     wait_until("it is another process", SOON, || node.unit_pid(&last).is_some_and(|now| Some(now) != before));
 
-    wait_until("all are up again", SOON, || up(&node).0 == MAX_UNITS + 1);
-    let pids = up(&node).1;
+    wait_until("all are up again", SOON, || count_up(&node) == MAX_UNITS + 1);
+    let pids = pids_of_up_units(&node);
     let open_before = node.open_files().len();
     node.signal(libc::SIGUSR2);
     // The three counts are of re-execs on request, of refused ones, and of those after a fault.
     wait_until("it went on", SOON, || reexec_counts(&node) == (1, 0, 0));
-    assert_eq!((up(&node).1, node.open_files().len()), (pids, open_before));
+    assert_eq!((pids_of_up_units(&node), node.open_files().len()), (pids, open_before));
 
     node.signal(libc::SIGTERM);
     assert_eq!(node.end(), 0);
@@ -105,14 +112,16 @@ fn a_thousand_units_start_once_each_although_pid_1_crashes() {
     need!(no_fault_injection());
     let mut node = Plan::new("breaking").table(&table()).arguments(&[LONG_BUDGET, &["--drill"]].concat()).start();
 
-    // PID 1 crashes three times, each time after a number of units have started. `RTMAX - 1` makes it crash at once by
-    // a signal, and `RTMAX - 9` directly after its next fork.
-    for (number, (started_units, drill)) in (1..).zip([(30, 1), (300, 9), (600, 9)]) {
+    // PID 1 crashes three times. Each row: the number of units that start first, and the signal that injects the fault.
+    let crash_now = RTMAX - 1;
+    let crash_after_fork = RTMAX - 9;
+    let crashes = [(30, crash_now), (300, crash_after_fork), (600, crash_after_fork)];
+    for (number, (started_units, signal)) in (1..).zip(crashes) {
         wait_until("more have begun", EVENTUALLY, || kit::children(node.pid).len() > started_units);
-        node.signal(RTMAX - drill);
+        node.signal(signal);
         let went_on = || reexec_counts(&node) == (0, 0, number);
-        wait_until("it went on, or all are up", EVENTUALLY, || went_on() || up(&node).0 == MAX_UNITS + 1);
-        if drill == 9 && !went_on() {
+        wait_until("it went on, or all are up", EVENTUALLY, || went_on() || count_up(&node) == MAX_UNITS + 1);
+        if signal == crash_after_fork && !went_on() {
             // The signal came after the last fork. A restart of a unit causes another fork.
             let last = UnitId(u16::try_from(MAX_UNITS - 1).expect("an index"));
             let restart = request::number(Request { unit: last, wish: Operation::Restart }, 1);
@@ -121,7 +130,7 @@ fn a_thousand_units_start_once_each_although_pid_1_crashes() {
         wait_until("it went on", EVENTUALLY, went_on);
     }
 
-    wait_until("all are up", EVENTUALLY, || up(&node).0 == MAX_UNITS + 1);
+    wait_until("all are up", EVENTUALLY, || count_up(&node) == MAX_UNITS + 1);
     assert_eq!(kit::children(node.pid).len(), MAX_UNITS + 1, "some were started twice");
     assert_only_own_descriptors(&node);
 
@@ -147,7 +156,7 @@ fn a_unit_on_a_hanging_disk_delays_no_other_unit() {
     let node = Plan::new("hanging").table(&(0..160).map(unit).collect::<String>()).started_as(hang).start();
 
     // The other units, and logd.
-    wait_until("all others are up", SOON, || up(&node).0 == 140 + 1);
+    wait_until("all others are up", SOON, || count_up(&node) == 140 + 1);
     assert!(node.unit("s9").contains("\"state\":\"starting\""), "{}", node.unit("s9"));
 }
 
@@ -179,7 +188,7 @@ fn many_units_run_where_few_files_may_be_open() {
         let unit = |at| format!("[unit.s{at}]\nexec = [\"/bin/sh\", \"-c\", \"echo said; exec sleep 10000\"]\n");
         let table: String = (0..count).map(unit).collect();
         let mut node = Plan::new("few").table(&table).arguments(LONG_BUDGET).started_as(limited).start();
-        wait_until("all are up", EVENTUALLY, || up(&node).0 == count + 1);
+        wait_until("all are up", EVENTUALLY, || count_up(&node) == count + 1);
 
         let has_advice = node.read("out").contains("are allowed (docker run --ulimit nofile=");
         assert_eq!(has_advice, !has_enough_files, "{}", node.read("out"));

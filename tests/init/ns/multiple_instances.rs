@@ -16,7 +16,7 @@ use kit::{Plan, SOON, wait_until};
 const WEB: &str = "[unit.web]\nexec = [\"sleep\", \"1000\"]\n";
 
 /// A unit called `name` that reports readiness on its notify socket.
-fn speaking(name: &str) -> String {
+fn notifying_unit(name: &str) -> String {
     format!("[unit.{name}]\nexec = {}\nready = \"notify\"\nenv = {{ SPEAK = \"READY=1\" }}\n", notify_service::exec())
 }
 
@@ -28,10 +28,11 @@ fn two_instances_share_a_runtime_directory() {
     let other = format!(
         "[unit.other]\nexec = [\"unshare\", \"--pid\", \"--fork\", \"--kill-child\", \"--mount-proc\", {init:?}, \"--units\", \"@/other.toml\"]\n"
     );
-    let other_table = format!("{WEB}{}", speaking("voice"));
+    let other_table = format!("{WEB}{}", notifying_unit("voice"));
     let write = format!("sh -c 'cat >@/other.toml <<END\n{other_table}\nEND\nexec \"$@\"' sh {{}}");
 
-    let mut node = Plan::new("shared").table(&format!("{}{WEB}{other}", speaking("gossip"))).started_as(&write).start();
+    let mut node =
+        Plan::new("shared").table(&format!("{}{WEB}{other}", notifying_unit("gossip"))).started_as(&write).start();
     ["gossip", "web", "other"].iter().for_each(|unit| node.wait_state(unit, "up"));
 
     let document = "run/cluster-os/2/status.json";
@@ -47,16 +48,16 @@ fn two_instances_share_a_runtime_directory() {
     fs::write(node.dir.join("run/cluster-os/serf.json"), "{}").expect("a file of a unit");
 
     let unshare = node.running("other");
-    let inner = kit::children(unshare)[0];
+    let inner = kit::children(unshare)[0].to_string();
     let pid = node.pid.to_string();
-    let inner = inner.to_string();
     // Whether the instance with this pid has the units `gossip`, `web` and `voice`.
     let units = |pid: &str| {
         let (code, out, err) = initctl(&["status", "--json", "--pid", pid]);
         assert_eq!((code, err.as_str()), (Some(0), ""), "{out}");
         ["gossip", "web", "voice"].map(|unit| out.contains(&format!("{{\"name\":\"{unit}\"")))
     };
-    assert_eq!((units(&pid), units(&inner)), ([true, true, false], [false, true, true]));
+    assert_eq!(units(&pid), [true, true, false]);
+    assert_eq!(units(&inner), [false, true, true]);
 
     assert_eq!(initctl(&["stop", "web", "--wait", "--pid", &inner]).0, Some(0));
     wait_until("it is off there", SOON, || other_shows("web", "off"));
@@ -116,7 +117,7 @@ fn another_users_pid_1_has_a_status_of_its_own() {
 }
 
 #[test]
-fn the_files_of_a_node_under_another_init_stay_while_it_runs() {
+fn runtime_files_are_kept_while_an_agent_holds_their_lock() {
     need!(kit::no_namespaces());
     for (locker, stays) in [("flock --no-fork /run/cluster-os/agent.lock", true), ("", false)] {
         let start = format!(
@@ -157,7 +158,7 @@ fn a_missing_runtime_directory_is_logged_with_a_remedy() {
 #[test]
 fn a_removed_runtime_directory_is_created_again() {
     need!(kit::no_namespaces());
-    let node = Plan::new("cleaned").table(&speaking("gossip")).start();
+    let node = Plan::new("cleaned").table(&notifying_unit("gossip")).start();
     node.wait_state("gossip", "up");
     let before = node.unit_pid("gossip");
     let directory = node.dir.join("run/cluster-os");
@@ -197,8 +198,8 @@ fn a_unit_can_notify_without_an_inode_for_its_socket() {
     // The limit of four inodes suffices for the root, the directory of PID 1, the directory of the sockets, and the
     // lock.
     let full = "sh -c 'mount -t tmpfs -o nr_inodes=4 none /run && exec \"$@\"' sh {}";
-    let run = |node: &kit::Node| format!("/proc/{}/root/run", node.pid);
-    let node = Plan::new("inodes").table(&speaking("gossip")).started_as(full).start();
+    let run_directory = |node: &kit::Node| format!("/proc/{}/root/run", node.pid);
+    let node = Plan::new("inodes").table(&notifying_unit("gossip")).started_as(full).start();
     node.wait_for("log/cluster-os/init.log", "gossip is up");
     let add_inodes = |node: &kit::Node| {
         let pid = node.pid.to_string();
@@ -207,11 +208,11 @@ fn a_unit_can_notify_without_an_inode_for_its_socket() {
     };
     add_inodes(&node);
     let has_status_document =
-        |node: &kit::Node| fs::exists(format!("{}/cluster-os/status.json", run(node))).unwrap_or(false);
+        |node: &kit::Node| fs::exists(format!("{}/cluster-os/status.json", run_directory(node))).unwrap_or(false);
     wait_until("there is space for the document", SOON, || has_status_document(&node));
 
     let none = "sh -c 'mount -t tmpfs -o nr_inodes=1 none /run && exec \"$@\"' sh {}";
-    let node = Plan::new("none").table(&speaking("gossip")).started_as(none).start();
+    let node = Plan::new("none").table(&notifying_unit("gossip")).started_as(none).start();
     node.wait_for("log/cluster-os/init.log", "gossip is up");
     assert!(
         node.read("out").contains("unable to make /run/cluster-os anew: no space left on device"),
@@ -222,8 +223,8 @@ fn a_unit_can_notify_without_an_inode_for_its_socket() {
     wait_until("there is space for the directory", SOON, || has_status_document(&node));
 }
 
-/// Starts the node with an `/etc` that contains this table.
-fn default_table(table: &str) -> String {
+/// A command for `started_as` that gives the node an `/etc` with this table.
+fn with_default_table(table: &str) -> String {
     format!(
         "sh -c 'mkdir -p @/etc/cluster-os && cp /etc/passwd /etc/group @/etc && cat >@/etc/cluster-os/units.toml <<END\n{}\nEND\n\
          mount --bind @/etc /etc && exec \"$@\"' sh {{}}",
@@ -232,14 +233,14 @@ fn default_table(table: &str) -> String {
 }
 
 #[test]
-fn only_pid_1_reads_the_table_by_itself() {
+fn only_pid_1_loads_the_default_table_without_an_option() {
     need!(kit::no_namespaces());
     let init = kit::init().display().to_string();
     let table = format!("[unit.again]\nexec = [\"sh\", \"-c\", \"echo >>@/started; exec {init} -- sleep 1000\"]\n");
     let script =
         format!("until [ -s @/started ]; do sleep 0.01; done; {init} -- true; echo wrapped $?; {init}; echo bare $?");
 
-    let mut node = Plan::new("again").started_as(&default_table(&table)).arguments(&["sh", "-c", &script]).start();
+    let mut node = Plan::new("again").started_as(&with_default_table(&table)).arguments(&["sh", "-c", &script]).start();
 
     assert_eq!(node.end(), 0);
     let out = node.read("out");
@@ -307,7 +308,7 @@ fn the_default_table_does_not_start_itself_without_a_writable_run() {
         "[unit.again]\nexec = [\"{init}\", \"--units\", \"/etc/cluster-os/units.toml\"]\nrestart = \"never\"\n"
     );
     let once = "[unit.once]\nexec = [\"sh\", \"-c\", \"echo >>@/started; exec sleep 1000\"]\n";
-    let etc = default_table(&(again + once));
+    let etc = with_default_table(&(again + once));
 
     let mut node = Plan::new("unwritable")
         .started_as(&etc.replace("&& exec \"$@\"", "&& mount -o remount,ro,bind /run && exec \"$@\""))
@@ -335,14 +336,14 @@ fn an_entrypoint_runs_the_table_that_it_has_written_and_not_that_of_pid_1() {
     assert!(node.read("out").contains("ended 0\n"), "{}", node.read("out"));
 
     let script = format!("until [ -s @/started ]; do sleep 0.01; done; {run}; echo ended $?");
-    let mut node = Plan::new("twice").started_as(&default_table(once)).arguments(&["sh", "-c", &script]).start();
+    let mut node = Plan::new("twice").started_as(&with_default_table(once)).arguments(&["sh", "-c", &script]).start();
     assert_eq!(node.end(), 0);
     assert!(node.read("out").contains("ended 78\n"), "{}", node.read("out"));
     assert_eq!(node.read("started").lines().count(), 1);
 }
 
 #[test]
-fn children_from_before_are_left_alone() {
+fn inherited_children_survive_a_shutdown_after_a_reexec_or_fault() {
     need!(no_fault_injection());
     let shell = "sh -c 'sleep 1000 & echo $! >@/before; exec \"$@\"' sh {}";
 

@@ -73,7 +73,7 @@ fn units_work_on_linux_5_15() {
 }
 
 /// Starts a node with one daemon, without cgroups, and with hard `limits` that PID 1 cannot raise.
-fn limited(limits: &str, keys: &str) -> Node {
+fn start_with_limits(limits: &str, keys: &str) -> Node {
     let exec = ["sh", "-c", "setsid sh -c 'sleep 1000 & echo $! >@/d.pid'"];
     let command = format!(
         "sh -c 'mount -t tmpfs none /sys/fs/cgroup; exec \"$@\"' sh prlimit {limits} setpriv --bounding-set=-sys_resource {{}}"
@@ -87,7 +87,7 @@ fn limited(limits: &str, keys: &str) -> Node {
 fn another_limit_marks_a_daemon_if_the_first_is_taken() {
     need!(kit::no_namespaces());
     for (limits, keys) in [("--rttime=1000000", ""), ("--rss=1000000", "rlimits = { rttime = 1000000 }")] {
-        let node = limited(limits, keys);
+        let node = start_with_limits(limits, keys);
         let daemon = followed(&node, "d", "d.pid", 0);
         request(&node, &["stop", "d", "--wait"]);
         assert!(!kit::lives(daemon));
@@ -97,7 +97,7 @@ fn another_limit_marks_a_daemon_if_the_first_is_taken() {
 #[test]
 fn a_daemon_that_cannot_be_marked_is_refused() {
     need!(kit::no_namespaces());
-    let node = limited("--rttime=1000000 --rss=1000000 --locks=1000", "");
+    let node = start_with_limits("--rttime=1000000 --rss=1000000 --locks=1000", "");
     node.wait_for("out", "unable to follow the pid-file of d: there are no cgroups");
     node.wait_for("out", "unable to follow or stop programs that go into the background");
     node.wait_for("out", "unable to start d");
@@ -106,7 +106,7 @@ fn a_daemon_that_cannot_be_marked_is_refused() {
 }
 
 #[test]
-fn no_message_spoils_the_snapshot() {
+fn odd_notify_messages_do_not_break_a_reexec() {
     need!(kit::no_namespaces());
     // The unit sends extreme numbers and unusual characters. The re-exec at the end reads them from the snapshot.
     let unit = python(

@@ -63,8 +63,9 @@ fn the_kernel_reaps_for_a_command_unless_orphans_are_logged() {
         node.wait_for("got", "up");
 
         // PID 1 opens its own executable once it is idle, and then sleeps again.
-        let has_settled = || node.open_files().iter().any(|file| file.contains(kit::init().to_str().expect("text")));
-        wait_until("PID 1 has settled", SOON, || has_settled() && node.fact("State").starts_with('S'));
+        let has_opened_itself =
+            || node.open_files().iter().any(|file| file.contains(kit::init().to_str().expect("text")));
+        wait_until("PID 1 has settled", SOON, || has_opened_itself() && node.fact("State").starts_with('S'));
         assert_eq!(kernel_reaps(&node), !logs_orphans && supports_kernel_reaping() && !is_loop_mode(), "{option}");
 
         node.signal(libc::SIGUSR1);
@@ -151,8 +152,8 @@ fn a_pid_that_is_reused_early_belongs_to_its_new_process() {
     if is_loop_mode() || !supports_kernel_reaping() {
         return;
     }
-    let last = "/proc/sys/kernel/ns_last_pid";
-    need!((!fs::exists(last).unwrap_or(false)).then_some("this kernel has no ns_last_pid"));
+    let ns_last_pid = "/proc/sys/kernel/ns_last_pid";
+    need!((!fs::exists(ns_last_pid).unwrap_or(false)).then_some("this kernel has no ns_last_pid"));
 
     let table = "[unit.a]\nexec = [\"sh\", \"-c\", \"echo a >> @/starts; exec sleep 1000\"]\nbackoff = \"10ms\"\nkill = \"main\"\n[unit.b]\nexec = [\"sh\", \"-c\", \"echo b >> @/starts; exec sleep 1000\"]\nbackoff = \"10ms\"\nkill = \"main\"\n";
     let mut node = Plan::new("again").table(table).start();
@@ -164,7 +165,7 @@ fn a_pid_that_is_reused_early_belongs_to_its_new_process() {
     let pid_of = |unit: &str| node.unit_pid(unit).expect("a process");
     let a = pid_of("a");
     let b = pid_of("b");
-    let number = kit::inner_pid(a).expect("its number there");
+    let inner_pid_of_a = kit::inner_pid(a).expect("its number there");
 
     // Both processes exit while PID 1 is stopped, `b` first. `ns_last_pid` is set so that the restart of `b` gets the
     // old pid of `a`.
@@ -173,7 +174,7 @@ fn a_pid_that_is_reused_early_belongs_to_its_new_process() {
         kit::kill(unit, libc::SIGKILL);
         wait_until("it is reaped", SOON, || !fs::exists(format!("/proc/{unit}")).unwrap_or(true));
     }
-    let set = format!("echo {} > {last}", number - 1);
+    let set = format!("echo {} > {ns_last_pid}", inner_pid_of_a - 1);
     let status = Command::new("nsenter").args(["--target", &node.pid.to_string(), "--pid", "sh", "-c", &set]).status();
     assert!(status.expect("nsenter").success());
     node.resume();

@@ -276,7 +276,7 @@ fn a_reexec_is_refused_unless_the_new_program_can_resume() {
     // Only the debug build has its version as one string that can be patched.
     let good = fs::read(kit::INIT).expect("the program");
     // logd stands in for an init that does not support upgrades: it refuses the option of the trial run.
-    let unsupporting = fs::read(directory.join("logd")).expect("a program");
+    let not_an_init = fs::read(directory.join("logd")).expect("a program");
     let older = concat!("clusteros-init ", env!("CARGO_PKG_VERSION"));
     let newer = "clusteros-init 9.9.9";
 
@@ -293,7 +293,7 @@ fn a_reexec_is_refused_unless_the_new_program_can_resume() {
     for (number, (program, cause)) in (1..).zip([
         (Some(&b"#!/bin/sh\nexit 0\n"[..]), "it does not know what it was asked: it exited with status 0"),
         (Some(&b"nothing that runs"[..]), "it could not be run: exec format error"),
-        (Some(&unsupporting[..]), "it does not know what it was asked: it exited with status 64"),
+        (Some(&not_an_init[..]), "it does not know what it was asked: it exited with status 64"),
         (None, "it could not be run: no such file or directory"),
     ]) {
         replace_program(&path, program);
@@ -392,10 +392,10 @@ fn a_machine_reexecs_with_unknown_kernel_arguments() {
 }
 
 #[test]
-fn what_a_reload_left_behind_is_not_forgotten() {
+fn a_unit_that_a_reload_removed_is_still_killed_after_a_reexec() {
     need!(kit::no_namespaces());
-    let deaf = "[unit.deaf]\nexec = [\"sh\", \"-c\", \"trap '' TERM; echo deaf >@/deaf; while :; do sleep 0.05; done\"]\nstop-timeout = \"3s\"\n";
-    let mut node = Plan::new("behind").table(&format!("{}{deaf}", table())).start();
+    let deaf_unit = "[unit.deaf]\nexec = [\"sh\", \"-c\", \"trap '' TERM; echo deaf >@/deaf; while :; do sleep 0.05; done\"]\nstop-timeout = \"3s\"\n";
+    let mut node = Plan::new("behind").table(&format!("{}{deaf_unit}", table())).start();
     for unit in ["sleeper", "speaker", "deaf", "logd"] {
         node.wait_state(unit, "up");
     }

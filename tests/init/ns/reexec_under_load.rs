@@ -51,7 +51,7 @@ fn backoff_deadline(node: &Node) -> u64 {
 
 /// The number of lines in the log of `unit`. They must be numbered without a gap. An incomplete
 /// last line does not count.
-fn lines(node: &Node, unit: &str) -> u64 {
+fn count_numbered_lines(node: &Node, unit: &str) -> u64 {
     let files = [format!("log/cluster-os/{unit}.log.1"), format!("log/cluster-os/{unit}.log")];
     let text: String = files.iter().map(|file| node.read(file)).collect();
     let mut count = 0;
@@ -79,13 +79,14 @@ fn a_thousand_reexecs_under_load_lose_nothing() {
     // the test takes the smallest of many samples, over several starts.
     let starts = || ["crasher", "dier"].map(|unit| unit_field(&node, unit, "restarts"));
     let first = starts();
-    let mut had = node.open_files();
+    let mut open_before = node.open_files();
     // A status document has times that are too early if PID 1 was preempted between reading its two clocks. So the test
     // takes the latest of several values.
     let mut wall_until = unit_field(&node, "absent", "until");
     wait_until("both have started twice more", SOON, || {
         wall_until = wall_until.max(unit_field(&node, "absent", "until"));
-        had = (0..100).map(|_| node.open_files()).chain([had.clone()]).min_by_key(Vec::len).expect("a sample");
+        let samples = (0..100).map(|_| node.open_files());
+        open_before = samples.chain([open_before.clone()]).min_by_key(Vec::len).expect("a sample");
         starts().into_iter().zip(first).all(|(now, first)| now > first + 1)
     });
     let before = pids(&node);
@@ -120,15 +121,15 @@ fn a_thousand_reexecs_under_load_lose_nothing() {
         head.contains(&format!("\"requests\":{{\"taken\":{asked},\"refused\":0,"))
     });
 
-    let mut has = Vec::new();
+    let mut open_now = Vec::new();
     // Takes many samples again, since a moment without an exec pipe may last less than a millisecond.
-    let held = kit::within(SOON, || {
+    let is_unchanged = kit::within(SOON, || {
         (0..100).any(|_| {
-            has = node.open_files();
-            has == had
+            open_now = node.open_files();
+            open_now == open_before
         })
     });
-    assert!(held, "it had open {had:?}\nit has open {has:?}");
+    assert!(is_unchanged, "it had open {open_before:?}\nit has open {open_now:?}");
 
     // Each of the two times is rounded to a millisecond.
     let moved = backoff_deadline(&node).abs_diff(until);
@@ -142,8 +143,8 @@ fn a_thousand_reexecs_under_load_lose_nothing() {
     node.signal(libc::SIGTERM);
     assert_eq!(node.end(), 0);
 
-    let one = lines(&node, "one");
-    let two = lines(&node, "two");
+    let one = count_numbered_lines(&node, "one");
+    let two = count_numbered_lines(&node, "two");
     assert!(one > 1_000, "{one} lines");
     assert!(two > 1_000, "{two} lines");
 

@@ -18,12 +18,12 @@ fn status_field(node: &Node, name: &str) -> String {
 }
 
 /// Like `status_field`, as a number; 0 if the value is not a number.
-fn number(node: &Node, name: &str) -> u64 {
+fn status_number(node: &Node, name: &str) -> u64 {
     status_field(node, name).parse().unwrap_or(0)
 }
 
 /// Replaces the unit table. `@` in `text` stands for the node's directory.
-fn write(node: &Node, text: &str) {
+fn write_table(node: &Node, text: &str) {
     let new = node.dir.join("units.new");
     fs::write(&new, text.replace('@', &node.dir.display().to_string())).expect("a table");
     fs::rename(new, node.dir.join("units.toml")).expect("renamed");
@@ -32,10 +32,12 @@ fn write(node: &Node, text: &str) {
 /// Replaces the unit table, and waits until the reload has ended.
 #[track_caller]
 fn reload(node: &Node, text: &str) {
-    let before = number(node, "ended");
-    write(node, text);
+    let before = status_number(node, "ended");
+    write_table(node, text);
     node.signal(libc::SIGHUP);
-    wait_until("the reload ends", SOON, || number(node, "ended") > before && status_field(node, "reading") == "false");
+    wait_until("the reload ends", SOON, || {
+        status_number(node, "ended") > before && status_field(node, "reading") == "false"
+    });
 }
 
 /// The table section of a unit that appends its name to the file `starts` at each start. `more` are further keys.
@@ -44,7 +46,7 @@ fn unit(name: &str, more: &str) -> String {
 }
 
 /// The names of all units in the status document.
-fn names(node: &Node) -> Vec<String> {
+fn unit_names(node: &Node) -> Vec<String> {
     let text = node.read("run/cluster-os/status.json");
     let lines = text.lines().filter_map(|line| line.trim_start_matches(',').strip_prefix("{\"name\":\""));
     lines.filter_map(|line| Some(line.split('"').next()?.to_owned())).collect()
@@ -66,7 +68,7 @@ fn a_reload_applies_only_the_differences() {
     reload(&node, &all(&["a", "b", "c"]));
     reload(&node, &all(&["c", "a", "b"]));
     assert_eq!(pids(&node), before);
-    assert_eq!((number(&node, "generation"), number(&node, "ended")), (3, 2));
+    assert_eq!((status_number(&node, "generation"), status_number(&node, "ended")), (3, 2));
     node.wait_for("out", "the unit table was read again: nothing changed; generation 2");
 
     // A changed restart policy applies from now on, without a restart.
@@ -90,7 +92,7 @@ fn a_reload_applies_only_the_differences() {
     reload(&node, &format!("{}{}{}", unit("new", ""), unit("c", ""), unit("renamed", "")));
     node.wait_state("new", "up");
     node.wait_state("renamed", "up");
-    wait_until("the others are gone", SOON, || names(&node) == ["new", "c", "renamed", "logd"]);
+    wait_until("the others are gone", SOON, || unit_names(&node) == ["new", "c", "renamed", "logd"]);
     assert_eq!(node.unit_pid("c"), before[2]);
     assert!(!kit::lives(now[1].expect("b ran")));
 
@@ -123,15 +125,15 @@ fn an_invalid_table_is_reported_and_changes_nothing() {
     node.wait_for("out", "unable to reload the unit table: 2 mistakes; the running one stays");
     node.wait_for("out", &message);
     assert!(status_field(&node, "error").starts_with('"'), "{}", status_field(&node, "error"));
-    assert_eq!((number(&node, "generation"), node.unit_pid("a")), (1, pid));
+    assert_eq!((status_number(&node, "generation"), node.unit_pid("a")), (1, pid));
 
     fs::remove_file(node.dir.join("units.toml")).expect("gone");
     node.signal(libc::SIGHUP);
     node.wait_for("out", "units.toml: no such file or directory; the running one stays");
-    wait_until("that reload is counted", SOON, || number(&node, "ended") == 2);
+    wait_until("that reload is counted", SOON, || status_number(&node, "ended") == 2);
 
     reload(&node, &unit("a", "restart = \"never\""));
-    assert_eq!((number(&node, "generation"), node.unit_pid("a")), (2, pid));
+    assert_eq!((status_number(&node, "generation"), node.unit_pid("a")), (2, pid));
     assert_eq!(status_field(&node, "error"), "null");
 
     // Only root can read this copy of the table. `initctl reload --plan` compares a new table with it.
@@ -176,7 +178,7 @@ fn a_thousand_reloads_lose_no_line_and_leave_nothing_behind() {
     }
     // Waits until the added units are gone, and returns the number of descriptors of PID 1.
     let settled_descriptors = |node: &Node| {
-        wait_until("only the speaker is left", SOON, || names(node) == ["speaker", "logd"]);
+        wait_until("only the speaker is left", SOON, || unit_names(node) == ["speaker", "logd"]);
         node.wait_state("logd", "up");
         // PID 1 releases the last resources of a removed unit at the next reload.
         reload(node, &table(0));
@@ -208,7 +210,7 @@ fn a_thousand_reloads_lose_no_line_and_leave_nothing_behind() {
 }
 
 #[test]
-fn requests_and_crashes_meanwhile_are_not_lost() {
+fn requests_and_crashes_during_reloads_are_not_lost() {
     need!(kit::no_namespaces());
     let table = |turn: u32| {
         let crash = "[unit.crash]\nexec = [\"sh\", \"-c\", \"exit 1\"]\nbackoff = \"1ms..5ms\"\n";
@@ -221,7 +223,7 @@ fn requests_and_crashes_meanwhile_are_not_lost() {
     let pid = node.unit_pid("first");
 
     for turn in 1..=100 {
-        write(&node, &table(turn));
+        write_table(&node, &table(turn));
         node.signal(libc::SIGHUP);
         if turn.is_multiple_of(5) {
             node.signal(libc::SIGHUP);
@@ -231,16 +233,16 @@ fn requests_and_crashes_meanwhile_are_not_lost() {
         clusteros_init::sys::signal::queue(node.pid, SIGNAL, turn.cast_signed()).expect("queued");
         let ended = u64::from(turn);
         // Two HUPs may be merged into one reload, so the test waits for at most 90 reloads.
-        wait_until("it goes on", SOON, || number(&node, "ended") >= ended.min(90));
+        wait_until("it goes on", SOON, || status_number(&node, "ended") >= ended.min(90));
     }
 
     node.signal(libc::SIGHUP);
 
-    wait_until("the last is taken", SOON, || names(&node).len() == 3 && status_field(&node, "reading") == "false");
+    wait_until("the last is taken", SOON, || unit_names(&node).len() == 3 && status_field(&node, "reading") == "false");
     assert_eq!(node.unit_pid("first"), pid);
     // The last change may not be in the status document yet.
-    wait_until("all are counted", SOON, || number(&node, "refused") >= 100);
-    assert_eq!(number(&node, "refused"), 100);
+    wait_until("all are counted", SOON, || status_number(&node, "refused") >= 100);
+    assert_eq!(status_number(&node, "refused"), 100);
     let out = node.read("out");
     assert!(!out.contains("unable to reload"), "{out}");
 
@@ -250,7 +252,7 @@ fn requests_and_crashes_meanwhile_are_not_lost() {
 }
 
 #[test]
-fn a_read_only_run_is_no_hindrance() {
+fn a_reload_works_with_a_read_only_run_directory() {
     need!(kit::no_namespaces());
     let mut node = Plan::new("read-only")
         .table(&unit("a", ""))
@@ -258,7 +260,7 @@ fn a_read_only_run_is_no_hindrance() {
         .start();
     node.wait_for("starts", "a");
 
-    write(&node, &format!("{}{}", unit("a", ""), unit("b", "")));
+    write_table(&node, &format!("{}{}", unit("a", ""), unit("b", "")));
     node.signal(libc::SIGHUP);
 
     node.wait_for("out", "the unit table was read again: 1 added; generation 2");
@@ -294,14 +296,14 @@ fn initctl_plans_and_performs_a_reload() {
     }
     let pid = node.pid.to_string();
     let ask = |arguments: &[&str]| crate::initctl_status::initctl(&[arguments, &["--pid", &pid]].concat());
-    let quiet = |code, out: &str| (Some(code), out.to_owned(), String::new());
+    let prints = |out: &str| (Some(0), out.to_owned(), String::new());
 
-    assert_eq!(ask(&["reload", "--plan"]), quiet(0, "nothing changes\n"));
-    assert_eq!(ask(&["reload"]), quiet(0, "nothing changes\n"));
-    assert_eq!(number(&node, "generation"), 2);
+    assert_eq!(ask(&["reload", "--plan"]), prints("nothing changes\n"));
+    assert_eq!(ask(&["reload"]), prints("nothing changes\n"));
+    assert_eq!(status_number(&node, "generation"), 2);
     assert_eq!(ask(&["stop", "idle", "--wait"]).0, Some(0));
 
-    write(
+    write_table(
         &node,
         &format!(
             "{}{}{}{}",
@@ -320,16 +322,16 @@ idle  changed in place  env
 c     removed           removed from the table
 ";
     let before = node.unit_pid("b");
-    assert_eq!(ask(&["reload", "--plan"]), quiet(0, plan));
-    assert_eq!((number(&node, "generation"), node.unit_pid("b")), (2, before));
-    assert_eq!(ask(&["reload"]), quiet(0, plan));
-    assert_eq!(number(&node, "generation"), 3);
-    wait_until("it is done", SOON, || names(&node) == ["new", "a", "b", "idle", "logd"]);
+    assert_eq!(ask(&["reload", "--plan"]), prints(plan));
+    assert_eq!((status_number(&node, "generation"), node.unit_pid("b")), (2, before));
+    assert_eq!(ask(&["reload"]), prints(plan));
+    assert_eq!(status_number(&node, "generation"), 3);
+    wait_until("it is done", SOON, || unit_names(&node) == ["new", "a", "b", "idle", "logd"]);
     wait_until("b is another process", SOON, || node.unit_pid("b").is_some_and(|pid| Some(pid) != before));
     node.wait_state("new", "up");
     assert!(node.unit("idle").contains("\"off\""));
 
-    write(&node, "[unit.a]\nexec = [\"sleep\", \"1\"]\nreday = \"exec\"\n");
+    write_table(&node, "[unit.a]\nexec = [\"sleep\", \"1\"]\nreday = \"exec\"\n");
     let dir = node.dir.display();
     let error_message = |root: &str| {
         format!("{root}{dir}/units.toml:3:1: unable to read unit a: unknown key \"reday\"; did you mean \"ready\"?\n")
@@ -345,7 +347,7 @@ c     removed           removed from the table
     assert_eq!(ask(&["reload"]), failed("", "unable to reload the unit table: 1 mistake; the running one stays"));
     let (_, out, _) = ask(&["status"]);
     assert!(out.replace("\n  ", " ").contains("the last reload of the unit table was refused"), "{out}");
-    assert_eq!(number(&node, "generation"), 3);
+    assert_eq!(status_number(&node, "generation"), 3);
 
     // A request for an older generation of the table.
     let stop = clusteros_init::unit::Request {
@@ -359,7 +361,7 @@ c     removed           removed from the table
 }
 
 #[test]
-fn hup_is_for_the_unit_that_asks_for_it() {
+fn a_forwarded_hup_does_not_reload_the_table() {
     need!(kit::no_namespaces());
     let web = "trap 'echo hup >>@/got' HUP; echo up >>@/got; while :; do sleep 0.02; done";
     let table = format!("[unit.web]\nexec = [\"sh\", \"-c\", \"{web}\"]\nforward = [\"HUP\"]\n");
@@ -370,13 +372,13 @@ fn hup_is_for_the_unit_that_asks_for_it() {
     node.signal(libc::SIGHUP);
     node.wait_for("got", "up\nhup\n");
     node.wait_for("out", "pid 0 user 0 sends HUP: it is passed on to web; `initctl reload` reads the unit table again");
-    assert_eq!((number(&node, "generation"), number(&node, "ended")), (1, 0));
+    assert_eq!((status_number(&node, "generation"), status_number(&node, "ended")), (1, 0));
 
     // `initctl reload` sends HUP with a special value, which PID 1 does not forward.
     let sent =
         clusteros_init::sys::signal::queue(node.pid, libc::SIGHUP, clusteros_init::control::signal::FORCE_RELOAD);
     assert!(sent.is_ok(), "{sent:?}");
-    wait_until("the table is read again", SOON, || number(&node, "ended") == 1);
+    wait_until("the table is read again", SOON, || status_number(&node, "ended") == 1);
     assert_eq!(node.read("got"), "up\nhup\n");
 
     node.signal(libc::SIGTERM);
@@ -384,7 +386,7 @@ fn hup_is_for_the_unit_that_asks_for_it() {
 }
 
 #[test]
-fn a_unit_that_ends_during_a_reload_costs_no_other_unit_a_process() {
+fn an_exit_during_a_reload_signals_no_process_of_another_unit() {
     need!(kit::no_namespaces());
     let web = unit("web", "");
     let worker = "trap 'echo asked >> @/asked; exit' TERM; echo works >> @/works; while :; do sleep 0.05; done";
@@ -407,9 +409,8 @@ fn a_unit_that_ends_during_a_reload_costs_no_other_unit_a_process() {
     std::io::Write::write_all(&mut pipe, text.as_bytes()).expect("the table");
     drop(pipe);
     kit::kill(first, libc::SIGKILL);
-    let runs = |pid: &i32| kit::lives(*pid);
     wait_until("both have ended", SOON, || {
-        kit::children(node.pid).iter().filter(|pid| runs(pid)).count() < before.len()
+        kit::children(node.pid).iter().filter(|pid| kit::lives(**pid)).count() < before.len()
     });
     node.resume();
 
@@ -450,7 +451,7 @@ while True: time.sleep(1000)";
 
 #[cfg(feature = "ctl")]
 #[test]
-fn a_table_that_is_mounted_by_itself_and_replaced_outside_is_named() {
+fn a_reload_warns_of_a_bind_mounted_table_whose_source_was_replaced() {
     need!(kit::no_namespaces());
     let mount = "cp @/units.toml @/outside.toml && mount --bind @/outside.toml @/units.toml && exec \"$0\" \"$@\"";
     let node = Plan::new("mounted").table(&unit("a", "")).started_as(&format!("sh -c '{mount}' {{}}")).start();

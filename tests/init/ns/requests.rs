@@ -66,7 +66,7 @@ fn a_thousand_requests_at_once_lose_none() {
 }
 
 #[test]
-fn what_is_no_request_of_this_table_is_refused() {
+fn stale_and_invalid_requests_are_refused() {
     need!(kit::no_namespaces());
     let node = Plan::new("stale").table(TWO_UNITS).start();
     node.wait_state("b", "up");
@@ -103,7 +103,7 @@ fn what_is_no_request_of_this_table_is_refused() {
 }
 
 #[test]
-fn a_shutdown_refuses_what_comes_after_it() {
+fn a_start_request_during_a_shutdown_is_refused() {
     need!(kit::no_namespaces());
     let deaf = "[unit.deaf]\nexec = [\"sh\", \"-c\", \"trap '' TERM; echo up > @/events; until [ -e @/go ]; do sleep 0.02; done\"]\nstop-timeout = \"10m\"\n";
     let mut node = Plan::new("late")

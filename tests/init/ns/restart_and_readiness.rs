@@ -93,9 +93,8 @@ fn a_reload_signal_and_rewritten_signals_arrive() {
     need!(kit::no_namespaces());
     let table = "[unit.a]\nexec = [\"sh\", \"-c\", \"trap 'echo heard HUP' HUP; trap 'echo heard USR1' USR1; \
                  trap 'echo heard WINCH' WINCH; trap 'echo heard URG' URG; echo listens; while :; do sleep 0.02; done\"]\n\
-                 reload-signal = \"HUP\"\nforward = [\"WINCH\", \"URG\", \"RTMIN+9\"]\nrewrite = { WINCH = \"USR1\", RTMIN+9 = \"drop\" }\n"
-        .replace("RTMIN+9 =", "\"RTMIN+9\" =");
-    let node = Plan::new("reload-signal").table(&table).start();
+                 reload-signal = \"HUP\"\nforward = [\"WINCH\", \"URG\", \"RTMIN+9\"]\nrewrite = { WINCH = \"USR1\", \"RTMIN+9\" = \"drop\" }\n";
+    let node = Plan::new("reload-signal").table(table).start();
     node.wait_for("out", "| listens");
     node.wait_state("a", "up");
 
@@ -170,7 +169,7 @@ fn a_finish_command_that_hangs_is_killed() {
 }
 
 #[test]
-fn the_watchdog_ends_silent_units_alone() {
+fn the_watchdog_aborts_only_units_that_miss_or_trigger_it() {
     need!(kit::no_namespaces());
     let exec = notify_service::exec();
     let record_watchdog = "[\"sh\", \"-c\", \"echo $$ $WATCHDOG_PID $WATCHDOG_USEC > @/told; exec sleep 1000\"]";
@@ -368,6 +367,7 @@ fn a_pause_of_pid_1_trips_no_watchdog() {
     for name in names {
         std::fs::write(node.dir.join(format!("{name}.hush")), "").expect("a file");
     }
+    // PID 1 stays paused for longer than the watchdog interval.
     kit::within(Duration::from_millis(1500), || false);
     let is_ended = |name: &str| node.read("out").contains(&format!("unable to keep up {name}"));
     wait_until("all are hushed", SOON, || names.iter().all(|name| node.read(name) == "hushed" || is_ended(name)));

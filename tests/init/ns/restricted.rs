@@ -30,13 +30,13 @@ fn programs(name: &str) -> PathBuf {
 #[test]
 fn children_from_before_the_start_are_left_alone() {
     need!(kit::no_namespaces());
-    let other = "sh -c 'sleep 1000 & echo $! >@/other; exec \"$@\"' sh {}";
+    let launcher = "sh -c 'sleep 1000 & echo $! >@/other; exec \"$@\"' sh {}";
     let mut node =
-        Plan::new("sibling").not_pid_1().started_as(other).arguments(&["sh", "-c", "sleep 1000 & exit 3"]).start();
+        Plan::new("sibling").not_pid_1().started_as(launcher).arguments(&["sh", "-c", "sleep 1000 & exit 3"]).start();
     assert_eq!(node.end(), 3);
-    let other: i32 = node.read("other").trim().parse().expect("a pid");
-    assert!(kit::lives(other));
-    kit::kill(other, libc::SIGKILL);
+    let earlier_child: i32 = node.read("other").trim().parse().expect("a pid");
+    assert!(kit::lives(earlier_child));
+    kit::kill(earlier_child, libc::SIGKILL);
 }
 
 /// The name of a restriction, the command that starts a node with it, and the errors that it must cause.
@@ -133,12 +133,14 @@ fn each_missing_feature_is_logged_once() {
     }
 }
 
+/// A table also runs when the init is not PID 1.
 #[test]
 fn a_table_needs_no_pid_1() {
     need!(kit::no_namespaces());
     run_restricted("pid-7", "{}", &[], false);
 }
 
+/// A command runs without any message under each of the `RESTRICTIONS`.
 #[test]
 fn a_command_is_wrapped_all_the_same() {
     need!(kit::no_namespaces());

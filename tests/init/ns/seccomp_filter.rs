@@ -53,12 +53,11 @@ pub fn refusing(calls: &str, copy: &Path) -> String {
 fn refuse() {
     let (Ok(argv), Ok(refused)) = (std::env::var("BEHIND"), std::env::var("REFUSED")) else { return };
     let (errno, calls) = match KERNELS.iter().find(|(version, _)| *version == refused) {
-        Some((_, first)) => (Errno::ENOSYS, (*first..512).collect()),
-        None => CALLS
-            .iter()
-            .find(|(name, ..)| *name == refused)
-            .map(|(_, errno, calls)| (*errno, calls.to_vec()))
-            .expect("a name"),
+        Some((_, first_missing)) => (Errno::ENOSYS, (*first_missing..512).collect()),
+        None => {
+            let (_, errno, calls) = CALLS.iter().find(|(name, ..)| *name == refused).expect("a name");
+            (*errno, calls.to_vec())
+        }
     };
 
     for call in calls {

@@ -97,7 +97,7 @@ impl Fixture {
 
     /// Starts a node that the next signal may shut down.
     #[track_caller]
-    fn short(mode: Mode) -> Fixture {
+    fn for_shutdown(mode: Mode) -> Fixture {
         match mode {
             Mode::Command | Mode::Pause => Fixture::new(mode),
             Mode::Container | Mode::Appliance => {
@@ -111,9 +111,9 @@ impl Fixture {
 
     /// The number of receivers in which `signal` is pending.
     fn count_pending(&self, signal: i32) -> usize {
-        let is_pending =
-            |pid: &&i32| u64::from_str_radix(&kit::fact(**pid, "ShdPnd"), 16).unwrap_or(0) & (1 << (signal - 1)) != 0;
-        self.receivers.iter().filter(is_pending).count()
+        let signal_bit: u64 = 1 << (signal - 1);
+        let pending_mask = |pid: i32| u64::from_str_radix(&kit::fact(pid, "ShdPnd"), 16).unwrap_or(0);
+        self.receivers.iter().filter(|pid| pending_mask(**pid) & signal_bit != 0).count()
     }
 
     /// Waits until `text` is in the node's output, after the first `from` bytes.
@@ -159,15 +159,15 @@ fn check_modes(modes: [Mode; 2]) {
                 // From outside the namespace KILL kills any process and STOP stops it. PID 1 has no influence on that.
                 "kernel" => continue,
                 "Shutdown" => {
-                    let mut short = Fixture::short(mode);
-                    short.node.signal(signal);
+                    let mut separate = Fixture::for_shutdown(mode);
+                    separate.node.signal(signal);
                     let status = match inside {
                         "Exit" => 0,
                         // In a pid namespace, reboot(2) kills PID 1 by SIGHUP for a reboot, and by SIGINT otherwise.
                         "Reboot" => 129,
                         _ => 130,
                     };
-                    assert_eq!(short.node.end(), status, "{what}\n{}", short.node.read("out"));
+                    assert_eq!(separate.node.end(), status, "{what}\n{}", separate.node.read("out"));
                     continue;
                 }
                 // libc lets no program block signals 32 and 33, and they kill a receiver unless it has inherited

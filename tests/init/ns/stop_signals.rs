@@ -100,7 +100,7 @@ fn members_that_the_stop_signal_has_missed_get_term() {
 }
 
 #[test]
-fn a_quit_that_the_command_outlives_is_no_stop() {
+fn a_server_still_gets_term_if_the_command_exits_long_after_quit() {
     need!(kit::no_namespaces());
     let script = format!("{IN_THE_GROUP}\n trap 'sleep 3; exit' QUIT; echo up >@/shell.up");
     let mut node = start(Plan::new("outlived"), &["--kill-after", "2s"], &script);

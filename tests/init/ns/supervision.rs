@@ -73,15 +73,16 @@ fn units_start_in_order_and_stop_in_reverse() {
     assert_eq!(&events[events.len() - 3..], ["stop c", "stop b", "stop a"]);
 }
 
+/// Only the main process of a unit can report its readiness.
 #[test]
 fn ready_counts_from_the_main_process_alone() {
     need!(kit::no_namespaces());
     let speaker = notify_service::exec();
-    let forger = "@/run/cluster-os/notify/quiet.sock".replace("@/run", "/run");
+    let socket_of_quiet = "/run/cluster-os/notify/quiet.sock";
     let table = format!(
         "[unit.honest]\nexec = {speaker}\nready = \"notify\"\nenv = {{ SPEAK = \"READY=1\\nSTATUS=serving\" }}\n\
          [unit.quiet]\nexec = [\"sleep\", \"1000\"]\nready = \"notify\"\n\
-         [unit.forger]\nexec = {speaker}\nenv = {{ SPEAK = \"READY=1\", SPEAK_TO = \"{forger}\" }}\n\
+         [unit.forger]\nexec = {speaker}\nenv = {{ SPEAK = \"READY=1\", SPEAK_TO = \"{socket_of_quiet}\" }}\n\
          [unit.plain]\nexec = [\"sh\", \"-c\", \"env > @/plain; exec sleep 1000\"]\n"
     );
 
@@ -116,11 +117,11 @@ fn a_service_that_a_command_starts_in_the_background_runs_until_its_unit_is_stop
     node.wait_for("out", "web goes on as process ");
     node.wait_for("out", "job left a service in the background");
     node.wait_state("job", "done");
-    let sleeps = |pid| kit::children(pid).iter().filter(|pid| kit::fact(**pid, "Name") == "sleep").count();
-    wait_until("both run", SOON, || sleeps(node.pid) == 2);
+    let count_sleepers = |pid| kit::children(pid).iter().filter(|pid| kit::fact(**pid, "Name") == "sleep").count();
+    wait_until("both run", SOON, || count_sleepers(node.pid) == 2);
 
     let (code, _, err) = crate::initctl_status::initctl(&["stop", "job", "--wait", "--pid", &node.pid.to_string()]);
-    assert_eq!((code, sleeps(node.pid)), (Some(0), 1), "{err}");
+    assert_eq!((code, count_sleepers(node.pid)), (Some(0), 1), "{err}");
     assert!(node.unit_pid("web").is_some_and(|pid| kit::fact(pid, "Name") == "sleep"));
 
     node.signal(libc::SIGTERM);
@@ -128,7 +129,7 @@ fn a_service_that_a_command_starts_in_the_background_runs_until_its_unit_is_stop
 }
 
 #[test]
-fn what_a_script_starts_with_an_ampersand_is_the_service() {
+fn the_background_job_of_a_script_becomes_the_main_process() {
     need!(kit::no_namespaces());
     // The shell exits when its background job runs. That program is not named in `exec`.
     let script = "sleep 1000 & until [ \"$(cat /proc/$!/comm)\" = sleep ]; do :; done";
@@ -185,8 +186,8 @@ fn a_daemon_gets_its_stop_signal_where_a_pidfd_cannot_signal_a_group() {
     need!(kit::no_namespaces());
     let daemon = "setsid sh -c 'echo $$ > @/daemon.pid; exec sleep 1000' & exit 0";
     let table = format!("[unit.daemon]\nexec = [\"sh\", \"-c\", {daemon:?}]\npid-file = \"@/daemon.pid\"\n");
-    let refusing = refusing("pidfd_send_signal", &std::env::current_exe().expect("our own path"));
-    let mut node = Plan::new("old-pidfd").table(&table).started_as(&refusing).start();
+    let filter = refusing("pidfd_send_signal", &std::env::current_exe().expect("our own path"));
+    let mut node = Plan::new("old-pidfd").table(&table).started_as(&filter).start();
     node.wait_state("daemon", "up");
     node.running_as("daemon", "sleep");
     node.signal(libc::SIGTERM);
@@ -231,7 +232,7 @@ fn a_stop_ends_a_daemon_that_is_still_starting() {
         ("there", "setsid sh -c 'echo $$ > @/NAME.pid; exec tail -f @/NAME.pid' & exec sleep 1000"),
     ];
     let kills = ["main", "group", "cgroup"];
-    let names: Vec<(String, &str, &str)> = kills
+    let cases: Vec<(String, &str, &str)> = kills
         .iter()
         .flat_map(|kill| variants.map(|(variant, exec)| (format!("{kill}-{variant}"), *kill, exec)))
         .collect();
@@ -240,9 +241,9 @@ fn a_stop_ends_a_daemon_that_is_still_starting() {
         format!("[unit.{name}]\nexec = [\"sh\", \"-c\", {exec:?}]\npid-file = \"@/{name}.pid\"\nkill = \"{kill}\"\n")
     };
 
-    let mut node = Plan::new("unborn").table(&names.iter().map(unit).collect::<String>()).start();
+    let mut node = Plan::new("unborn").table(&cases.iter().map(unit).collect::<String>()).start();
 
-    for (name, ..) in &names {
+    for (name, ..) in &cases {
         let file = format!("{name}.pid");
         let command = format!("tail\0-f\0{}\0", node.dir.join(&file).display());
         let is_running = || {
@@ -329,7 +330,7 @@ fn daemons_that_fork_twice_run_once_each() {
 }
 
 #[test]
-fn a_session_that_is_left_is_no_service() {
+fn a_leftover_session_does_not_become_the_main_process() {
     need!(kit::no_namespaces());
     // The same behaviour as sshd, which exits with 0 when an administrator sends it TERM.
     let script = "signal.signal(signal.SIGTERM, lambda *_: os._exit(0))\nif os.fork() == 0:\n  os.setsid(); open('@/session', 'w').write(str(os.getpid())); time.sleep(1000)\n\
@@ -421,7 +422,7 @@ fn the_exit_status_of_a_main_process_is_known_without_ptrace_access() {
 }
 
 #[test]
-fn a_daemon_is_followed_also_where_a_stop_leaves_others_alone() {
+fn a_daemon_is_followed_with_kill_main_and_kill_group() {
     need!(kit::no_namespaces());
     let script =
         "setsid sh -c 'echo $$ >> @/made; exec sleep 1000' & until [ -s @/made ]; do sleep 0.02; done; sleep 1";
@@ -445,7 +446,7 @@ fn a_daemon_is_followed_also_where_a_stop_leaves_others_alone() {
 
 #[cfg(feature = "ctl")]
 #[test]
-fn a_process_group_ends_whose_leader_another_process_has_made() {
+fn a_stop_kills_the_group_of_a_main_process_that_is_not_its_leader() {
     need!(kit::no_namespaces());
     // The leader of the process group ignores the stop signal. The main process is in its group.
     let script = "import signal\nsay('READY=1'); read, write = os.pipe()\nif os.fork() == 0:\n  os.setsid(); signal.signal(15, signal.SIG_IGN); new = os.fork()\n  if new == 0: signal.signal(15, signal.SIG_DFL)\n  else: os.write(write, str(new).encode())\n  time.sleep(1000)\n";
@@ -648,9 +649,9 @@ fn a_symlink_that_replaces_our_directory_is_not_followed() {
                  mv log/cluster-os log/ours && ln -s @/precious run/cluster-os && ln -s @/precious log/cluster-os && echo moved; \
                  exec sleep 1000\"]\n";
     let open = "sh -c 'mkdir -p @/precious/table/1 @/precious/notify; echo kept >@/precious/status.json; chmod 0777 /run /var/log; exec \"$@\"' sh ";
-    let refusing = refusing("chmod", &std::env::current_exe().expect("our own path"));
+    let filter = refusing("chmod", &std::env::current_exe().expect("our own path"));
 
-    let mut node = Plan::new("moved").table(table).started_as(&format!("{open}{refusing}")).start();
+    let mut node = Plan::new("moved").table(table).started_as(&format!("{open}{filter}")).start();
     release_thief(&node);
     node.wait_for("log/ours/thief.log", "moved");
 
@@ -670,6 +671,7 @@ fn a_symlink_that_replaces_our_directory_is_not_followed() {
     assert_eq!(node.read("precious/status.json"), "kept\n");
 }
 
+/// PID 1 and its units run in `/`, so they keep no mount busy by their working directory.
 #[test]
 fn it_pins_no_mount() {
     need!(kit::no_namespaces());
@@ -682,7 +684,7 @@ fn it_pins_no_mount() {
 }
 
 #[test]
-fn the_message_of_an_ended_process_counts() {
+fn a_notification_counts_after_its_sender_has_exited() {
     need!(kit::no_namespaces());
     let exec = notify_service::exec();
     let argv = exec.trim_start_matches('[').trim_end_matches(']');

@@ -113,13 +113,9 @@ fn systemctl_and_journalctl_work_on_a_node() {
     let shown = run_from_outside(
         "systemctl show -p MainPID -p NRestarts -p ExecMainStatus -p UnitFileState --value web config",
     );
-    let pid = node
-        .unit("web")
-        .split("\"pid\":")
-        .nth(1)
-        .and_then(|rest| rest.split(',').next())
-        .unwrap_or_default()
-        .to_owned();
+    let status_line = node.unit("web");
+    let after_key = status_line.split("\"pid\":").nth(1).unwrap_or_default();
+    let pid = after_key.split(',').next().unwrap_or_default();
     assert!(shown.1.starts_with(&format!("{pid}\n")), "{shown:?}");
     assert!(shown.1.ends_with("\n78\ndisabled\n"), "{shown:?}");
 
@@ -207,20 +203,20 @@ fn the_names_work_as_links_and_other_users_may_query() {
 }
 
 #[test]
-fn the_end_of_the_start_can_be_waited_for() {
+fn is_system_running_can_wait_until_all_units_have_started() {
     need!(kit::no_namespaces());
     let table = "[unit.job]\ntype = \"oneshot\"\nexec = [\"sh\", \"-c\", \"until [ -e @/go ]; do sleep 0.01; done\"]\n\
                  [unit.web]\nexec = [\"sleep\", \"1000\"]\nneeds = [\"job\"]\n";
     let node = Plan::new("over").table(table).start();
     node.wait_state("job", "starting");
 
-    let waiting = std::thread::scope(|scope| {
+    let outcome = std::thread::scope(|scope| {
         let waiting = scope.spawn(|| run_from_outside(&node, "systemctl is-system-running --wait"));
         assert_eq!(run_from_outside(&node, "systemctl is-system-running"), plain(1, "starting\n"));
         std::fs::write(node.dir.join("go"), "").expect("a file");
         waiting.join().expect("an answer")
     });
-    assert_eq!(waiting, plain(0, "running\n"));
+    assert_eq!(outcome, plain(0, "running\n"));
 
     assert_eq!(run_from_outside(&node, "systemctl enable web logd"), plain(0, ""));
     let off = "unable to disable web: the unit table switches it on; write enabled = false under [unit.web] into a file of \

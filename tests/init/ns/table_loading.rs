@@ -10,7 +10,7 @@ use kit::need;
 use kit::{Plan, SOON, wait_until};
 
 #[test]
-fn a_table_that_hangs_does_not_keep_it_from_ending() {
+fn term_ends_pid_1_while_the_read_of_its_table_hangs() {
     need!(kit::no_namespaces());
     let pipe = "sh -c 'mkfifo @/pipe && exec \"$@\"' sh {}";
     let mut node = Plan::new("hangs").started_as(pipe).arguments(&["--units", "@/pipe"]).start();

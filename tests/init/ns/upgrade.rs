@@ -33,8 +33,8 @@ fn logd_is_upgraded_with_pid_1_and_loses_no_line() {
     let mut node = Plan::new("upgrade").program(&init).table(COUNTER).output(std::process::Stdio::null()).start();
     node.wait_state("count", "up");
     node.wait_state("logd", "up");
-    let count = node.unit_pid("count");
-    let mut before = node.unit_pid("logd").expect("its pid");
+    let counter_pid = node.unit_pid("count");
+    let mut logd_pid = node.unit_pid("logd").expect("its pid");
 
     for round in 1..=2 {
         replace(&logd);
@@ -42,22 +42,22 @@ fn logd_is_upgraded_with_pid_1_and_loses_no_line() {
         node.signal(libc::SIGUSR2);
         // The three counts are of re-execs on request, of refused ones, and of those after a fault.
         wait_until("it went on", SOON, || reexec_counts(&node) == (round, 0, 0));
-        wait_until("the new logd runs", SOON, || node.unit_pid("logd").is_some_and(|pid| pid != before));
+        wait_until("the new logd runs", SOON, || node.unit_pid("logd").is_some_and(|pid| pid != logd_pid));
         node.wait_state("logd", "up");
-        before = node.unit_pid("logd").expect("its pid");
-        assert_eq!((kit::exe(before), kit::exe(node.pid)), (Some(logd.clone()), Some(init.clone())));
+        logd_pid = node.unit_pid("logd").expect("its pid");
+        assert_eq!((kit::exe(logd_pid), kit::exe(node.pid)), (Some(logd.clone()), Some(init.clone())));
     }
 
     // If its program is the same, logd is not restarted.
     node.signal(libc::SIGUSR2);
     wait_until("it went on", SOON, || reexec_counts(&node) == (3, 0, 0));
-    assert_eq!(node.unit_pid("logd"), Some(before));
+    assert_eq!(node.unit_pid("logd"), Some(logd_pid));
 
     // The unit with index 1 is logd.
     queue_request(&node, 1, Operation::Restart, 1);
-    wait_until("it is restarted", SOON, || node.unit_pid("logd").is_some_and(|pid| pid != before));
+    wait_until("it is restarted", SOON, || node.unit_pid("logd").is_some_and(|pid| pid != logd_pid));
     node.wait_state("logd", "up");
-    assert_eq!(node.unit_pid("count"), count);
+    assert_eq!(node.unit_pid("count"), counter_pid);
 
     wait_until("a file is full", SOON, || node.dir.join("log/cluster-os/count.log.1").exists());
     node.signal(libc::SIGTERM);

@@ -183,7 +183,7 @@ fn kill_after_kills_a_command_that_ignores_term() {
 }
 
 #[test]
-fn kill_after_is_also_the_time_of_the_children_of_a_shell() {
+fn kill_after_also_applies_to_the_children_of_a_shell() {
     need!(kit::no_namespaces());
     // Each row: the value of `--kill-after`, the seconds that the server needs to stop, and what it writes. With the
     // default limit, the first server would be killed, and the second would finish.
@@ -366,6 +366,7 @@ fn docker_runs_it_as_its_init() {
     std::fs::remove_dir_all(dir).expect("taken away");
 }
 
+/// PID 1 passes the variables of socket activation on to the command.
 #[test]
 fn sockets_passed_to_us_are_the_commands() {
     need!(kit::no_namespaces());

@@ -25,6 +25,7 @@ fn chosen() -> Vec<&'static Peer> {
     PEERS.iter().filter(|peer| is_selected(peer.name) && peer.path().is_some()).collect()
 }
 
+/// In every case of another init's suite, clusteros-init gives the same output as that init.
 #[test]
 fn each_suite_is_answered_as_its_init_does() {
     need!(kit::no_namespaces());
@@ -37,7 +38,7 @@ fn each_suite_is_answered_as_its_init_does() {
         threads.into_iter().map(|answers| answers.join().expect("the answers to a suite")).collect()
     });
 
-    answers.iter().for_each(|(count, _)| eprintln!("{count}"));
+    answers.iter().for_each(|(summary, _)| eprintln!("{summary}"));
     let wrong: Vec<_> = answers.into_iter().flat_map(|(_, wrong)| wrong).collect();
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }

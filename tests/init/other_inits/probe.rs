@@ -45,7 +45,7 @@ pub fn no_strace() -> Option<&'static str> {
 }
 
 /// The exit status of the node; `None` if it does not exit within `limit`.
-fn end(node: &mut Node, limit: Duration) -> Option<i32> {
+fn exit_within(node: &mut Node, limit: Duration) -> Option<i32> {
     let mut status = None;
     within(limit, || {
         status = node.over();
@@ -55,13 +55,13 @@ fn end(node: &mut Node, limit: Duration) -> Option<i32> {
 }
 
 /// The exit status of the node as text, or `**hangs**` after 8 seconds.
-fn ended(node: &mut Node) -> String {
-    end(node, Duration::from_secs(8)).map_or("**hangs**".to_owned(), |status| status.to_string())
+fn exit_as_text(node: &mut Node) -> String {
+    exit_within(node, Duration::from_secs(8)).map_or("**hangs**".to_owned(), |status| status.to_string())
 }
 
 /// The exit status of the init with this command.
 fn exit_status(peer: &Peer, argv: &[&str]) -> String {
-    ended(&mut peer.plan(argv).start())
+    exit_as_text(&mut peer.plan(argv).start())
 }
 
 /// The exit status of the init if its command exits with 7, and if SIGKILL kills the command.
@@ -92,7 +92,7 @@ fn garbage(peer: &Peer) -> String {
 /// Whether the init starts a command that has no `--` before it, and leaves the command's options alone.
 fn options(peer: &Peer) -> String {
     let mut node = peer.plan_without_dashes(&["sh", "-c", "exit 7"]).start();
-    if ended(&mut node) == "7" { "yes" } else { "**no**" }.to_owned()
+    if exit_as_text(&mut node) == "7" { "yes" } else { "**no**" }.to_owned()
 }
 
 /// Sends TERM while an orphan in another session still needs 0.6 s to clean up. Returns whether it could finish.
@@ -106,7 +106,7 @@ fn orphan(peer: &Peer) -> String {
     node.wait_for("up", "up");
     node.wait_for("ready", "ready");
     node.signal(libc::SIGTERM);
-    let status = ended(&mut node);
+    let status = exit_as_text(&mut node);
     let clean = if node.read("clean").is_empty() { "**orphan killed**" } else { "orphan done" };
     format!("{status}, {clean}")
 }
@@ -117,7 +117,7 @@ fn promptness(peer: &Peer) -> String {
     let mut node = peer.plan(&["sh", "-c", "echo up > @/up; exec sleep 1000"]).start();
     node.wait_for("up", "up");
     node.signal(libc::SIGTERM);
-    let at_once = end(&mut node, Duration::from_millis(4500)).is_some();
+    let at_once = exit_within(&mut node, Duration::from_millis(4500)).is_some();
     if at_once { "at once" } else { "**late**" }.to_owned()
 }
 
@@ -142,7 +142,7 @@ const DEAF: &str = "trap '' TERM; echo up > @/up; while :; do sleep 0.02; done";
 fn term_and_wait(mut node: Node, limit: Duration) -> String {
     node.wait_for("up", "up");
     node.signal(libc::SIGTERM);
-    end(&mut node, limit).map_or("stays".to_owned(), |status| status.to_string())
+    exit_within(&mut node, limit).map_or("stays".to_owned(), |status| status.to_string())
 }
 
 /// Whether the init forwards SIGRTMIN+3 (37).
@@ -152,14 +152,14 @@ fn real_time(peer: &Peer) -> String {
     let mut node = peer.plan(&["bash", "-c", script]).start();
     node.wait_for("up", "up");
     node.signal(RTMIN + 3);
-    if end(&mut node, Duration::from_secs(8)) == Some(7) { "forwarded" } else { "**lost**" }.to_owned()
+    if exit_within(&mut node, Duration::from_secs(8)) == Some(7) { "forwarded" } else { "**lost**" }.to_owned()
 }
 
 /// Starts the init without descriptors 0 to 2. Returns whether the command runs, and whether it has /dev/null there.
 fn closed(peer: &Peer) -> String {
     let script = "for fd in 0 1 2; do readlink /proc/$$/fd/$fd || echo closed; done > @/fds 2> /dev/null; exit 7";
     let mut node = peer.plan(&["bash", "-c", script]).started_as("{} <&- >&- 2>&-").start();
-    let status = ended(&mut node);
+    let status = exit_as_text(&mut node);
     let fds = node.read("fds");
     match fds.lines().next() {
         None => format!("**never runs**, {status}"),
@@ -170,13 +170,13 @@ fn closed(peer: &Peer) -> String {
 
 /// The exit status of the init if it is started with SIGCHLD ignored.
 fn sigchld_ignored(peer: &Peer) -> String {
-    ended(&mut peer.plan(&["sh", "-c", "exit 7"]).started_as("env --ignore-signal=CHLD {}").start())
+    exit_as_text(&mut peer.plan(&["sh", "-c", "exit 7"]).started_as("env --ignore-signal=CHLD {}").start())
 }
 
 /// The signal mask of the command. The command is `grep`, since a shell would clear the mask of its children.
 fn mask(peer: &Peer, launcher: &str) -> Option<u64> {
     let mut node = peer.plan(&["grep", "SigBlk", "/proc/self/status"]).started_as(launcher).start();
-    ended(&mut node);
+    exit_as_text(&mut node);
     let out = node.read("out");
     u64::from_str_radix(out.lines().find_map(|line| line.strip_prefix("SigBlk:"))?.trim(), 16).ok()
 }
@@ -184,7 +184,8 @@ fn mask(peer: &Peer, launcher: &str) -> Option<u64> {
 /// Starts the init with all signals blocked. Returns whether the command inherits that mask.
 fn blocked(peer: &Peer) -> String {
     // All signals but KILL, STOP, and 32 and 33, which libc reserves.
-    let wanted = !0x1_8004_0100_u64;
+    let bit = |signal: i32| 1_u64 << (signal - 1);
+    let wanted = !(bit(libc::SIGKILL) | bit(libc::SIGSTOP) | bit(32) | bit(33));
     match mask(peer, "env --block-signal {}") {
         Some(found) if found & wanted == wanted => "the same".to_owned(),
         Some(found) => format!("**{found:#x}**"),
@@ -214,7 +215,7 @@ fn term_before_setpgid(peer: &Peer) -> String {
     wait_until("the child is made", SOON, || kit::children(node.pid).iter().any(is_child));
     node.signal(libc::SIGTERM);
     // The init also waits for the tracer, which is its orphan.
-    match end(&mut node, Duration::from_secs(8)) {
+    match exit_within(&mut node, Duration::from_secs(8)) {
         Some(status) => status.to_string(),
         None => "**lost**".to_owned(),
     }

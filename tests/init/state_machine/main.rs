@@ -37,7 +37,7 @@ fn need(unit: u16) -> Need {
 
 /// Four units, in this order: identity (a oneshot), wg0 (notify, with a stop command), gossip and k3s. wg0 and gossip
 /// need identity, and gossip wants wg0. k3s binds to wg0, and wants gossip.
-fn node() -> Vec<Unit> {
+fn node_units() -> Vec<Unit> {
     let identity = Unit { kind: Kind::Oneshot, start_timeout: Some(Duration::from_secs(30)), ..unit("identity") };
     let wg0 = Unit {
         needs: vec![need(0)],
@@ -59,7 +59,7 @@ fn node() -> Vec<Unit> {
 
 /// The scenario after all units have started.
 fn started() -> Scenario {
-    let mut scenario = Scenario::new(node());
+    let mut scenario = Scenario::new(node_units());
     scenario.exec("identity").exit("identity", 0);
     scenario.at(20).exec("wg0").ready("wg0").exit("wg0", 0);
     scenario.at(30).exec("gossip");
@@ -68,7 +68,7 @@ fn started() -> Scenario {
 }
 
 /// Runs these steps, 100 ms apart from `at` ms on: k3s exits, wg0 stops and starts again, and k3s starts.
-fn wg0_goes_and_comes(scenario: &mut Scenario, at: u64) {
+fn restart_wg0_and_k3s(scenario: &mut Scenario, at: u64) {
     scenario.at(at).exit("k3s", 0);
     scenario.exec_stop("wg0").exit_stop("wg0", 0);
     scenario.at(at + 100).exec("wg0").ready("wg0").exit("wg0", 0);
@@ -85,11 +85,12 @@ fn a_node_starts_in_order_and_stops_in_reverse() {
     scenario.matches("start-and-stop");
 }
 
+/// k3s binds to wg0, so a restart of wg0 stops k3s first, and starts it again afterwards.
 #[test]
 fn what_is_bound_stops_with_a_lost_bind_and_comes_back_after_it() {
     let mut scenario = started();
     scenario.at(60_000).handle(Event::Request(Request { unit: UnitId(1), wish: Operation::Restart }));
-    wg0_goes_and_comes(&mut scenario, 60_100);
+    restart_wg0_and_k3s(&mut scenario, 60_100);
     scenario.matches("binds");
 }
 
@@ -97,7 +98,7 @@ fn what_is_bound_stops_with_a_lost_bind_and_comes_back_after_it() {
 fn the_last_transitions_are_remembered_with_why() {
     let mut scenario = started();
     scenario.at(60_000).handle(Event::Request(Request { unit: UnitId(1), wish: Operation::Restart }));
-    wg0_goes_and_comes(&mut scenario, 60_100);
+    restart_wg0_and_k3s(&mut scenario, 60_100);
     scenario.at(60_400).killed("gossip", SIGSEGV);
     scenario.handle(Event::Request(Request { unit: UnitId(2), wish: Operation::Stop }));
     scenario.tick().exit("k3s", 78);
@@ -190,7 +191,7 @@ fn a_unit_that_is_given_up_can_end_the_node_with_its_status() {
 }
 
 #[test]
-fn a_probe_asks_again_and_again() {
+fn a_readiness_probe_repeats_until_it_succeeds() {
     let ready = Ready::Probe(Probe { argv: vec!["ask".to_owned()], every: Duration::from_secs(1), ..Probe::default() });
     let start_timeout = Some(Duration::from_secs(30));
     let mut scenario = Scenario::new(vec![Unit { ready, start_timeout, ..unit("a") }, unit("b")]);
@@ -448,6 +449,7 @@ fn a_deaf_unit_is_killed_and_a_stuck_one_is_left_behind() {
     scenario.matches("deaf-and-stuck");
 }
 
+/// A second request to shut down shortens the stop timeouts, and a third one kills the remaining units.
 #[test]
 fn asking_again_hurries_and_a_third_time_kills() {
     let mut scenario = Scenario::new(vec![unit("a"), unit("b")]);
@@ -499,7 +501,7 @@ fn a_foreign_notification_and_refused_requests_change_nothing() {
 }
 
 #[test]
-fn others_of_its_processes_speak_for_a_unit_that_lets_them() {
+fn other_processes_of_a_unit_may_notify_only_with_notify_from_cgroup() {
     let open = Unit { ready: Ready::Notify, notify_from: NotifyFrom::Cgroup, ..unit("open") };
     let mut scenario = Scenario::new(vec![open, Unit { ready: Ready::Notify, ..unit("shut") }]);
     scenario.exec("open").exec("shut");
@@ -659,7 +661,7 @@ fn a_oneshot_leaves_the_service_that_it_has_started() {
 }
 
 #[test]
-fn a_service_has_as_long_as_it_asks_for() {
+fn a_service_can_extend_its_start_and_stop_timeouts() {
     let extend_timeout = || Notice::ExtendTimeout(Duration::from_secs(20));
     let mut scenario = Scenario::with_goal(vec![Unit { ready: Ready::Notify, ..unit("db") }], Goal::Exit);
 
@@ -684,7 +686,7 @@ fn a_service_has_as_long_as_it_asks_for() {
 }
 
 #[test]
-fn a_service_that_asks_for_time_without_end_leaves_half_of_it_to_others() {
+fn endless_timeout_extensions_take_only_half_of_the_shutdown_budget() {
     let web = Unit { ready: Ready::Notify, needs: vec![need(0)], ..unit("web") };
     let mut scenario = Scenario::new(vec![unit("db"), web]);
     scenario.exec("db").exec("web").ready("web").at(100_000).handle(Event::Shutdown(Goal::Exit));
@@ -695,7 +697,7 @@ fn a_service_that_asks_for_time_without_end_leaves_half_of_it_to_others() {
 }
 
 #[test]
-fn what_a_service_says_of_its_end_is_not_said_of_its_successor() {
+fn a_stopping_notice_does_not_apply_to_the_next_main_process() {
     let mut scenario = Scenario::new(vec![Unit { ready: Ready::Notify, ..unit("web") }]);
     let successor = Notice::MainPid { pid: Pid(501), group: Some(Pid(101)) };
     scenario.exec("web").ready("web").at(10).sends("web", Notice::Stopping).sends("web", successor).exit("web", 0);
@@ -707,7 +709,7 @@ fn what_a_service_says_of_its_end_is_not_said_of_its_successor() {
 }
 
 #[test]
-fn a_service_that_says_that_it_stops_has_its_stop_timeout_for_it() {
+fn a_stopping_notice_starts_the_stop_timeout() {
     let mut scenario = Scenario::new(vec![Unit { ready: Ready::Notify, ..unit("web") }]);
     scenario.exec("web").ready("web").at(1_000).sends("web", Notice::Stopping).status().at(40_000).tick();
     scenario.killed("web", SIGTERM);
@@ -725,6 +727,7 @@ fn a_want_is_waited_for_thirty_seconds_and_no_longer() {
     scenario.matches("wants");
 }
 
+/// The unit still gets its stop signal if its stop command fails or cannot be forked.
 #[test]
 fn a_stop_command_that_fails_does_not_stop_the_stop() {
     let with_stop = Unit { stop: Some(vec!["undo".into()]), ..unit("a") };
@@ -780,8 +783,7 @@ fn an_ending_names_its_signal() {
 }
 
 /// Returns `units` after `change` was applied to them.
-fn modified(units: Vec<Unit>, change: impl FnOnce(&mut [Unit])) -> Vec<Unit> {
-    let mut units = units;
+fn modified(mut units: Vec<Unit>, change: impl FnOnce(&mut [Unit])) -> Vec<Unit> {
     change(&mut units);
     units
 }
@@ -791,23 +793,23 @@ fn a_reload_restarts_what_changed_and_what_binds_to_it() {
     let mut scenario = started();
 
     // The same table changes nothing.
-    scenario.at(50_000).reload(node(), &[]);
+    scenario.at(50_000).reload(node_units(), &[]);
 
     // A changed policy applies without a restart. wg0 is done, and runs again with its new arguments.
     let policy = |units: &mut [Unit]| units[2].restart = Restart::Never;
-    scenario.at(60_000).reload(modified(node(), policy), &[]);
+    scenario.at(60_000).reload(modified(node_units(), policy), &[]);
     let exec = |units: &mut [Unit]| {
         policy(units);
         units[1].exec.push("--mtu=1380".into());
     };
-    scenario.at(70_000).reload(modified(node(), exec), &[]);
-    wg0_goes_and_comes(&mut scenario, 70_100);
+    scenario.at(70_000).reload(modified(node_units(), exec), &[]);
+    restart_wg0_and_k3s(&mut scenario, 70_100);
 
     scenario.matches("reload-restarts");
 }
 
 #[test]
-fn a_changed_unit_starts_again_also_if_it_was_stopped_and_started_before_it_could_go() {
+fn stop_and_start_requests_do_not_cancel_the_restart_of_a_changed_unit() {
     let units = || vec![unit("below"), Unit { binds: vec![UnitId(0)], ..unit("above") }];
     let mut scenario = Scenario::new(units());
     scenario.exec("below").exec("above");
@@ -819,7 +821,7 @@ fn a_changed_unit_starts_again_also_if_it_was_stopped_and_started_before_it_coul
 }
 
 #[test]
-fn a_failed_unit_that_is_skipped_meanwhile_ends_no_node() {
+fn a_failed_unit_that_a_reload_skips_does_not_shut_the_node_down() {
     let rule = GiveUp { after: 1, within: Duration::from_secs(60), then: GiveUpAction::Reboot };
     let start_timeout = Some(Duration::from_secs(5));
     let once =
@@ -837,8 +839,8 @@ fn a_reload_stops_what_is_removed_in_reverse_and_forgets_it() {
     let mut scenario = started();
 
     // The reload removes gossip and wg0, and adds web. k3s stays without its dependencies.
-    let k3s = Unit { binds: vec![], wants: vec![], ..node().remove(3) };
-    let units = || vec![unit("web"), node().remove(0), k3s.clone()];
+    let k3s = Unit { binds: vec![], wants: vec![], ..node_units().remove(3) };
+    let units = || vec![unit("web"), node_units().remove(0), k3s.clone()];
     scenario.at(60_000).reload(units(), &[]).status();
     scenario.handle(Event::Request(Request { unit: UnitId(4), wish: Operation::Start }));
 
@@ -849,7 +851,7 @@ fn a_reload_stops_what_is_removed_in_reverse_and_forgets_it() {
     // Gossip wants wg0, so it stops first.
     scenario.at(60_100).killed("gossip", SIGTERM);
     scenario.exec_stop("wg0").exit_stop("wg0", 0);
-    scenario.at(60_200).handle(Event::Shutdown(Goal::Exit)).reload(node(), &[]);
+    scenario.at(60_200).handle(Event::Shutdown(Goal::Exit)).reload(node_units(), &[]);
 
     scenario.matches("reload-removes");
 }
@@ -897,7 +899,7 @@ fn a_unit_that_does_not_stop_leaves_time_for_the_others() {
 }
 
 #[test]
-fn behind_a_shell_the_service_has_its_time_too() {
+fn a_service_that_outlives_its_shell_gets_the_stop_timeout() {
     let finish = Some(vec!["clean".to_owned()]);
     let shell = Unit { binds: vec![UnitId(0)], finish, ..unit("shell") };
     let mut scenario = Scenario::new(vec![unit("base"), shell]);
@@ -964,14 +966,13 @@ fn at_the_end_of_the_node_a_stop_command_leaves_time_for_its_service() {
 
 #[test]
 fn done_units_take_no_share_of_the_shutdown_budget() {
-    let need = |unit| vec![Need { unit: UnitId(unit), optional: false }];
     let once = |name: &str| Unit { kind: Kind::Oneshot, ..unit(name) };
     let long = |name: &str| Unit { stop_timeout: Duration::from_secs(60), ..unit(name) };
     // No unit has to wait for `web` to stop, since `first` is done. `last` has to wait for `shares`, which needs it
     // through the completed oneshot `behind`.
-    let web = Unit { needs: need(0), ..long("web") };
-    let behind = Unit { needs: need(2), ..once("behind") };
-    let shares = Unit { needs: need(3), ..long("shares") };
+    let web = Unit { needs: vec![need(0)], ..long("web") };
+    let behind = Unit { needs: vec![need(2)], ..once("behind") };
+    let shares = Unit { needs: vec![need(3)], ..long("shares") };
     let mut scenario = Scenario::new(vec![once("first"), web, unit("last"), behind, shares]);
 
     scenario.exec("first").exit("first", 0).exec("web").exec("last").exec("behind").exit("behind", 0).exec("shares");
@@ -1041,7 +1042,7 @@ fn a_unit_stuck_in_the_kernel_has_failed() {
 }
 
 #[test]
-fn what_is_done_is_undone_though_it_was_to_stop_before_that() {
+fn a_oneshot_that_completes_with_a_stop_pending_runs_its_stop_command() {
     let mount = Unit { kind: Kind::Oneshot, stop: Some(vec!["umount".to_owned()]), ..unit("mount") };
     let finish = Some(vec!["tell".to_owned()]);
     let other = Unit { name: "other".to_owned(), finish, ..mount.clone() };
@@ -1075,7 +1076,7 @@ fn what_is_done_is_undone_though_it_was_to_stop_before_that() {
 }
 
 #[test]
-fn a_restart_is_not_forgotten_for_a_stop_and_a_start_before_it_could_begin() {
+fn stop_and_start_requests_do_not_cancel_a_pending_restart() {
     let mut scenario = Scenario::new(vec![unit("db"), Unit { binds: vec![UnitId(0)], ..unit("web") }]);
     let request = |wish| Event::Request(Request { unit: UnitId(0), wish });
 
@@ -1221,7 +1222,7 @@ fn the_cause_is_named_where_a_program_may_not_be_executed_or_has_a_tilde() {
 }
 
 #[test]
-fn a_command_that_is_not_there_is_one_warning() {
+fn a_missing_stop_or_finish_command_causes_one_warning() {
     let gone = Some(vec!["gone".to_owned()]);
     let mut scenario = Scenario::new(vec![Unit { stop: gone.clone(), finish: gone, ..unit("a") }]);
     let request = |wish| Event::Request(Request { unit: UnitId(0), wish });

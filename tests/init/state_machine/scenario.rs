@@ -24,7 +24,7 @@ pub struct Scenario {
     /// The process that continues the service when its main process next exits.
     new_main: Option<i32>,
     /// The error of the next fork, by unit index.
-    refuse: BTreeMap<u16, Errno>,
+    fork_errors: BTreeMap<u16, Errno>,
     /// The transcript.
     text: String,
 }
@@ -49,7 +49,7 @@ impl Scenario {
             orphans: 0,
             group_survives: false,
             new_main: None,
-            refuse: BTreeMap::new(),
+            fork_errors: BTreeMap::new(),
             text: String::new(),
         };
         scenario.drain(false);
@@ -208,7 +208,7 @@ impl Scenario {
     /// The next fork for this unit fails.
     pub fn next_fork_fails(&mut self, name: &str, errno: i32) -> &mut Scenario {
         let unit = self.id(name);
-        self.refuse.insert(unit.0, Errno(errno));
+        self.fork_errors.insert(unit.0, Errno(errno));
         self
     }
 
@@ -339,49 +339,54 @@ impl Scenario {
         *self.pids.get(&key).unwrap_or_else(|| panic!("{name} has no {role:?} process:\n{}", self.text))
     }
 
+    /// The text of an action in the transcript.
+    fn describe(&self, action: &Action) -> String {
+        match action {
+            Action::Log(level, text) => format!("{level:?}: {text}"),
+            Action::Spawn { unit, role: Role::Stop } => {
+                let stop_context = self.machine.stopping(self.now, *unit).expect("it stops");
+                format!(
+                    "spawn Stop of {}: {:?}, {:?}",
+                    self.names[unit.index()],
+                    stop_context.reason,
+                    stop_context.within
+                )
+            }
+            Action::Spawn { unit, role } => format!("spawn {role:?} of {}", self.names[unit.index()]),
+            Action::Signal { target, signal } => {
+                let (kind, pid) = match target {
+                    Target::Process(pid) => ("process", pid),
+                    Target::Group(pid) => ("group", pid),
+                    Target::Joined { group, .. } => ("group", group),
+                };
+                format!("signal {} to {kind} {}", signal.0, pid.0)
+            }
+            Action::FindLeftovers { unit, group, scope } => {
+                let asked = match scope {
+                    SignalScope::Others => ", and ask what is not in it to end",
+                    SignalScope::All => ", and ask it to end",
+                    SignalScope::None => "",
+                };
+                format!("look what is left of {} and group {}{asked}", self.names[unit.index()], group.0)
+            }
+            Action::KillLeftovers { group, .. } => format!("kill what is left of group {}", group.0),
+            Action::KillCgroup { unit } => format!("kill the cgroup of {}", self.names[unit.index()]),
+            Action::Forget { unit } => format!("forget {}", self.names[unit.index()]),
+            Action::Sweep { .. } | Action::CloseLogs | Action::Halt(_) => format!("{action:?}"),
+        }
+    }
+
     /// Performs and records all actions of the state machine. With `logs_last`, log lines follow the other actions, as
     /// in PID 1 after a process exit or a request.
     fn drain(&mut self, logs_last: bool) {
         loop {
             let non_log = if logs_last { self.machine.next_non_log_action(self.now) } else { None };
             let Some(action) = non_log.or_else(|| self.machine.next(self.now)) else { break };
-            let line = match &action {
-                Action::Log(level, text) => format!("{level:?}: {text}"),
-                Action::Spawn { unit, role: Role::Stop } => {
-                    let stop_context = self.machine.stopping(self.now, *unit).expect("it stops");
-                    format!(
-                        "spawn Stop of {}: {:?}, {:?}",
-                        self.names[unit.index()],
-                        stop_context.reason,
-                        stop_context.within
-                    )
-                }
-                Action::Spawn { unit, role } => format!("spawn {role:?} of {}", self.names[unit.index()]),
-                Action::Signal { target, signal } => {
-                    let (kind, pid) = match target {
-                        Target::Process(pid) => ("process", pid),
-                        Target::Group(pid) => ("group", pid),
-                        Target::Joined { group, .. } => ("group", group),
-                    };
-                    format!("signal {} to {kind} {}", signal.0, pid.0)
-                }
-                Action::FindLeftovers { unit, group, scope } => {
-                    let asked = match scope {
-                        SignalScope::Others => ", and ask what is not in it to end",
-                        SignalScope::All => ", and ask it to end",
-                        SignalScope::None => "",
-                    };
-                    format!("look what is left of {} and group {}{asked}", self.names[unit.index()], group.0)
-                }
-                Action::KillLeftovers { group, .. } => format!("kill what is left of group {}", group.0),
-                Action::KillCgroup { unit } => format!("kill the cgroup of {}", self.names[unit.index()]),
-                Action::Forget { unit } => format!("forget {}", self.names[unit.index()]),
-                Action::Sweep { .. } | Action::CloseLogs | Action::Halt(_) => format!("{action:?}"),
-            };
+            let line = self.describe(&action);
             let _ = writeln!(self.text, "{:>8} ms  -> {line}", self.now.nanos() / 1_000_000);
             match action {
                 Action::Spawn { unit, role } => {
-                    let outcome = match self.refuse.remove(&unit.0) {
+                    let outcome = match self.fork_errors.remove(&unit.0) {
                         Some(errno) => Err(errno),
                         None => {
                             self.last_pid += 1;

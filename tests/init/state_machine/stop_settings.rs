@@ -19,7 +19,7 @@ fn with_cleanup_word(word: &str, unit: Unit) -> Unit {
 }
 
 #[test]
-fn a_reload_undoes_the_old() {
+fn a_changed_unit_is_stopped_with_its_old_commands() {
     let units = |word: &str| {
         let mount = Unit { kind: Kind::Oneshot, restart: Restart::OnFailure, ..unit("mount") };
         vec![with_cleanup_word(word, mount), with_cleanup_word(word, unit("web"))]
@@ -44,7 +44,7 @@ fn a_reload_undoes_the_old() {
 }
 
 #[test]
-fn another_stop_counts_from_the_next_start() {
+fn changed_stop_settings_apply_from_the_next_start() {
     let web = |signal, stop: Option<&str>| {
         vec![Unit { stop_signal: Signal(signal), stop: stop.map(|word| vec![word.to_owned()]), ..unit("web") }]
     };

@@ -15,7 +15,7 @@ fn request(unit: u16, wish: Operation) -> Event {
 }
 
 #[test]
-fn work_that_ends_well_starts_again_at_once() {
+fn a_successful_exit_restarts_a_service_at_once() {
     let pause = Backoff { first: Duration::from_secs(10), cap: Duration::from_secs(300) };
     let mut scenario = Scenario::new(vec![unit("queue"), Unit { backoff: pause, ..unit("hourly") }, unit("true")]);
     scenario.exec("queue").exec("hourly").exec("true");
@@ -29,7 +29,7 @@ fn work_that_ends_well_starts_again_at_once() {
 }
 
 #[test]
-fn an_end_by_term_is_a_success_of_a_service_alone() {
+fn death_by_term_counts_as_success_only_for_a_service() {
     let once = |name: &str| Unit { kind: Kind::Oneshot, restart: Restart::Never, ..unit(name) };
     let service = |name: &str, restart| Unit { restart, ..unit(name) };
     let strict = Unit { success_exit: Some(Vec::new()), ..service("strict", Restart::OnFailure) };
@@ -50,7 +50,7 @@ fn an_end_by_term_is_a_success_of_a_service_alone() {
 }
 
 #[test]
-fn a_start_that_takes_long_is_said_once() {
+fn a_slow_start_is_logged_once() {
     let ready =
         Ready::Probe(Probe { argv: vec!["ask".to_owned()], every: Duration::from_secs(60), ..Probe::default() });
     let migrate = Unit { kind: Kind::Oneshot, ..unit("migrate") };
@@ -117,7 +117,7 @@ fn a_job_with_a_schedule_starts_only_on_request() {
 }
 
 #[test]
-fn units_that_a_shutdown_has_no_time_for_are_named() {
+fn stop_timeouts_beyond_the_shutdown_budget_cause_a_warning() {
     let unit = |name: &str, seconds| Unit { stop_timeout: Duration::from_secs(seconds), ..unit(name) };
     // The warning that the shutdown budget, in seconds, is too short for these units.
     let warning = |units: Vec<Unit>, budget, goal| {

@@ -54,26 +54,32 @@ fn resident(node: &Node) -> u64 {
     node.fact("VmRSS").trim_end_matches(" kB").parse().expect("a number")
 }
 
-/// Runs `act` on an idle node. Returns the allocations made, the bytes still allocated, and the growth
-/// of resident memory in kB.
+/// The effect of a load on the memory of PID 1.
+struct Usage {
+    allocations: u64,
+    bytes_kept: i64,
+    rss_growth_kb: i64,
+}
+
+/// Runs `act` on an idle node, and prints and returns its effect.
 #[track_caller]
-fn measured(node: &Node, what: &str, act: impl FnOnce()) -> (u64, i64, i64) {
+fn measured(node: &Node, what: &str, act: impl FnOnce()) -> Usage {
     let counts = Counts::of(node);
     node.wait_state("logd", "up");
     node.wait_idle();
-    let before = counts.now();
+    let (allocations_before, bytes_before) = counts.now();
     let resident_before = resident(node);
 
     act();
     node.wait_idle();
 
-    let after = counts.now();
+    let (allocations_after, bytes_after) = counts.now();
     let resident_after = resident(node);
-    let made = after.0 - before.0;
-    let kept = after.1.cast_signed() - before.1.cast_signed();
+    let made = allocations_after - allocations_before;
+    let kept = bytes_after.cast_signed() - bytes_before.cast_signed();
     let grown = resident_after.cast_signed() - resident_before.cast_signed();
     eprintln!("steady: {what}: {made} allocations, {kept} bytes kept, RSS {resident_before} kB {grown:+} kB");
-    (made, kept, grown)
+    Usage { allocations: made, bytes_kept: kept, rss_growth_kb: grown }
 }
 
 /// Starts this program as the node's init, with this unit table.
@@ -103,21 +109,21 @@ fn orphans_and_signals() {
     };
 
     measured(&node, &format!("{orphans} orphans, the first time"), || storm(1));
-    let (made, kept, grown) = measured(&node, &format!("{orphans} orphans"), || storm(2));
-    assert_eq!((made, kept), (0, 0), "allocations and bytes for {orphans} orphans");
-    assert!(grown <= 0, "RSS grew by {grown} kB");
+    let usage = measured(&node, &format!("{orphans} orphans"), || storm(2));
+    assert_eq!((usage.allocations, usage.bytes_kept), (0, 0), "allocations and bytes for {orphans} orphans");
+    assert!(usage.rss_growth_kb <= 0, "RSS grew by {} kB", usage.rss_growth_kb);
 
     node.signal(libc::SIGWINCH);
-    let (made, kept, _) = measured(&node, "1000 forwarded signals", || {
+    let usage = measured(&node, "1000 forwarded signals", || {
         for _ in 0..500 {
             node.signal(libc::SIGWINCH);
             node.signal(libc::SIGURG);
         }
     });
-    assert_eq!((made, kept), (0, 0), "allocations and bytes for forwarded signals");
+    assert_eq!((usage.allocations, usage.bytes_kept), (0, 0), "allocations and bytes for forwarded signals");
 
-    let (made, kept, _) = measured(&node, "nothing for a while", || ());
-    assert_eq!((made, kept), (0, 0), "allocations and bytes for nothing");
+    let usage = measured(&node, "nothing for a while", || ());
+    assert_eq!((usage.allocations, usage.bytes_kept), (0, 0), "allocations and bytes for nothing");
 }
 
 /// PID 1 restarts a unit many times: the second round must leave nothing allocated.
@@ -136,9 +142,9 @@ fn restarts() {
 
     wait_until("the first round", SOON, || count() == 1);
     measured(&node, &format!("{restarts} restarts, the first time"), || round(0));
-    let (_, kept, grown) = measured(&node, &format!("{restarts} restarts"), || round(restarts));
-    assert!(kept.abs() < 4_096, "{kept} bytes kept after {restarts} restarts");
-    assert!(grown <= 64, "RSS grew by {grown} kB");
+    let usage = measured(&node, &format!("{restarts} restarts"), || round(restarts));
+    assert!(usage.bytes_kept.abs() < 4_096, "{} bytes kept after {restarts} restarts", usage.bytes_kept);
+    assert!(usage.rss_growth_kb <= 64, "RSS grew by {} kB", usage.rss_growth_kb);
 }
 
 // PID 1 reads the arguments that this `main` records.

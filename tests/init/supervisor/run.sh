@@ -123,7 +123,8 @@ END
     timeout -s KILL 60 unshare -pf --kill-child --mount-proc supervisord -c s.conf || code=$?
     # The exit status is that of the broken program, which was tried twice. web stops before db, and its last line is
     # logged.
-    [ "$code $(cat order web.log | xargs)" = '5 try try web db bye' ]
+    [ "$code" = 5 ]
+    [ "$(cat order web.log | xargs)" = 'try try web db bye' ]
 }
 
 # `status_after COMMAND PATTERN` runs COMMAND as a program, and prints the exit status of the init. An event listener
@@ -386,6 +387,8 @@ instances() {
     await_state a RUNNING
 }
 
+# A stop of `stubborn` kills its child, and the server that `setup` has left keeps running. At the shutdown the worker
+# stops before redis, although it sends the init a second TERM.
 stops() {
     cat >s.conf <<'END'
 [DEFAULT]
@@ -617,7 +620,7 @@ crontab_and_procfile() {
     [ ! -e backup ]
 }
 
-# `lacks FILE PATTERN`
+# `lacks FILE PATTERN` succeeds if no line of FILE matches.
 lacks() { ! grep "$2" "$1" >&2 || because "$1 has $2" >&2; }
 
 own_lines() {
@@ -812,6 +815,7 @@ END
     [ "$(cat member)" = TERM ]
 }
 
+# The init must not remove a table whose directory is merely named like one of `initctl run`.
 similar_directory() {
     mkdir initctl-run-123456 /tmp/initctl-run-123456
     touch initctl-run-123456/record.json
@@ -831,6 +835,7 @@ full_directory() {
     done
 }
 
+# No file in /dev/shm has the secret. A start removes the directory of a killed init, and a shutdown removes its own.
 leftovers() {
     start_in_shm
     [ -z "$(grep -rls -D skip secret-value /dev/shm || true)" ]

@@ -20,7 +20,7 @@ fn node(name: &str) -> TempRoot {
 
 /// The output of `script` in this shell; `None` if the shell is not installed. The test `test` is then reported as
 /// skipped.
-fn answer(test: &str, dir: &TempRoot, shell: &[&str], script: &str) -> Option<String> {
+fn run_in_shell(test: &str, dir: &TempRoot, shell: &[&str], script: &str) -> Option<String> {
     let programs = Path::new(env!("CARGO_BIN_EXE_initctl")).parent().expect("a directory");
     let path = format!("{}:{}", programs.display(), std::env::var("PATH").unwrap_or_default());
     if !path.split(':').any(|dir| Path::new(dir).join(shell[0]).exists()) {
@@ -66,7 +66,7 @@ try initctl check _initctl.b
 complete -p initctl
 ";
 
-    let Some(output) = answer("bash_completes", &dir, &["bash", "--norc", "-c"], script) else { return };
+    let Some(output) = run_in_shell("bash_completes", &dir, &["bash", "--norc", "-c"], script) else { return };
 
     let expected = [
         "status start",
@@ -101,7 +101,7 @@ COMP_WORDS=(initctl status go) COMP_CWORD=2
 _initctl_with_units initctl go status
 echo \"${COMPREPLY[*]}\"
 ";
-    let Some(output) = answer("bash_expands_no_name", &dir, &["bash", "--norc", "-c"], script) else { return };
+    let Some(output) = run_in_shell("bash_expands_no_name", &dir, &["bash", "--norc", "-c"], script) else { return };
 
     assert_eq!(output, "go$(touch${IFS}$NODE/pwned)\n");
     assert!(!std::path::Path::new(&dir.path("pwned")).exists());
@@ -122,7 +122,7 @@ try 'initctl help boo'
 try 'initctl boot-chart --te'
 ";
 
-    let Some(output) = answer("fish_completes", &dir, &["fish", "--no-config", "-c"], script) else { return };
+    let Some(output) = run_in_shell("fish_completes", &dir, &["fish", "--no-config", "-c"], script) else { return };
 
     let lines: Vec<&str> = output.lines().filter(|line| !line.is_empty()).collect();
     let expected = [
@@ -158,7 +158,7 @@ try 'initctl logs --foll' '--follow'
 zpty -d z
 ";
 
-    let Some(output) = answer("zsh_completes", &dir, &["zsh", "-f", "-c"], script) else { return };
+    let Some(output) = run_in_shell("zsh_completes", &dir, &["zsh", "-f", "-c"], script) else { return };
 
     assert_eq!(output.lines().count(), 5, "{output}");
 }

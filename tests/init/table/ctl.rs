@@ -228,7 +228,7 @@ fn check_without_a_table() {
 }
 
 #[test]
-fn check_reads_what_people_leave_in_the_directory() {
+fn check_handles_utf_16_stray_files_and_dangling_links() {
     let dir = TempRoot::new("parts");
     let units_dir = dir.path("etc/cluster-os/units.d");
     fs::create_dir_all(&units_dir).expect("a directory");
@@ -373,7 +373,7 @@ fn the_exit_code_says_whether_the_named_units_are_up() {
 }
 
 #[test]
-fn what_is_known_of_a_unit() {
+fn status_of_named_units_shows_their_details() {
     let dir = TempRoot::new("known");
     let status: Status = serde_json::from_str(&golden("status-units.json")).expect("a document");
     dir.put(&status.to_json());
@@ -478,11 +478,9 @@ fn a_foreign_process_gets_no_signal() {
     drop(child.wait());
 
     assert!(alive, "the process was ended by the question");
-    let error = |text: &str| (111, String::new(), format!("initctl: error: unable to ask process {pid} for {text}; "));
-    let (code, out, err) = error("its status: it does not wait for USR1, so it is not clusteros-init");
-    assert_eq!(start, (code, out, format!("{err}nothing was asked\n")));
-    let (code, out, err) = error("a shutdown: it is not clusteros-init, or does not answer");
-    assert_eq!(shutdown, (code, out, format!("{err}nothing was changed\n")));
+    let error = |text: &str| (111, String::new(), format!("initctl: error: unable to ask process {pid} for {text}\n"));
+    assert_eq!(start, error("its status: it does not wait for USR1, so it is not clusteros-init; nothing was asked"));
+    assert_eq!(shutdown, error("a shutdown: it is not clusteros-init, or does not answer; nothing was changed"));
 }
 
 /// After a trial run, a status document of clusteros-init may remain in /run on a machine with another init. initctl
@@ -519,7 +517,7 @@ fn pid_1_is_known_whatever_its_file_is_called() {
 }
 
 #[test]
-fn a_process_that_would_be_harmed_is_not_asked() {
+fn status_sends_no_usr1_to_a_process_that_does_not_wait_for_it() {
     let dir = TempRoot::new("harm");
     // This age is shown in hours, so the time that the test takes does not change it.
     dir.put(&document("up", Duration::from_secs(36 * 3600)).to_json());
@@ -561,7 +559,7 @@ fn act_as_pid_1(root: PathBuf, documents: Vec<String>, mut signals: UnixStream) 
 }
 
 #[test]
-fn pid_1_is_asked_for_what_is_true_now() {
+fn status_asks_pid_1_for_a_fresh_document() {
     let _lock = FAKE_INIT_LOCK.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
     let dir = TempRoot::new("asked");
     let (near, far) = UnixStream::pair().expect("a pair");
@@ -612,27 +610,27 @@ fn watching_shows_every_change() {
 /// PID 1 may have re-executed an older version, which does not hold the lock. So a free lock means that PID 1 has
 /// exited only if the document names the lock.
 #[test]
-fn a_lock_that_is_free_tells_of_an_end_only_where_it_was_held() {
+fn a_free_lock_means_that_pid_1_has_exited_only_if_the_document_names_it() {
     let dir = TempRoot::new("free-lock");
     fs::create_dir(dir.path("run/cluster-os/notify")).expect("a directory");
     fs::write(dir.path("run/cluster-os/notify/lock"), "").expect("a lock");
     let mut child = Command::new("sleep").arg("600").spawn().expect("sleep");
     let pid = child.id().to_string();
-    let earlier = document("up", Duration::ZERO);
-    let held = Status { lock: Some("notify/lock".to_owned()), ..earlier.clone() };
+    let without_lock = document("up", Duration::ZERO);
+    let with_lock = Status { lock: Some("notify/lock".to_owned()), ..without_lock.clone() };
 
-    let outcomes = [earlier, held].map(|status| {
+    let outcomes = [without_lock, with_lock].map(|status| {
         dir.put(&status.to_json());
         run(&["start", "gossip", "--root", dir.root(), "--pid", &pid])
     });
     drop(child.kill());
     drop(child.wait());
 
-    let [earlier, held] = outcomes;
-    assert_eq!(earlier.0, 111, "{}", earlier.2);
-    assert!(earlier.2.contains("it does not wait for USR1"), "{}", earlier.2);
-    assert_eq!(held.0, 111, "{}", held.2);
-    assert!(held.2.contains("the PID 1 that wrote the document has ended"), "{}", held.2);
+    let [(code_without_lock, _, err_without_lock), (code_with_lock, _, err_with_lock)] = outcomes;
+    assert_eq!(code_without_lock, 111, "{err_without_lock}");
+    assert!(err_without_lock.contains("it does not wait for USR1"), "{err_without_lock}");
+    assert_eq!(code_with_lock, 111, "{err_with_lock}");
+    assert!(err_with_lock.contains("the PID 1 that wrote the document has ended"), "{err_with_lock}");
 }
 
 #[test]

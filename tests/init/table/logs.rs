@@ -203,16 +203,19 @@ fn many_units_take_many_descriptors() {
         all.push_str(&format!("u{unit} | {}", at(unit, "ready")));
     }
 
-    let mut arguments = vec!["-c", "ulimit -Sn 20; exec \"$@\"", "bash"];
-    let command = node.command("");
-    arguments.extend([command.get_program()].into_iter().chain(command.get_args()).filter_map(|word| word.to_str()));
-    let output = Command::new("bash").args(arguments).output().expect("bash");
+    let initctl = node.command("");
+    let output = Command::new("bash")
+        .args(["-c", "ulimit -Sn 20; exec \"$@\"", "bash"])
+        .arg(initctl.get_program())
+        .args(initctl.get_args())
+        .output()
+        .expect("bash");
 
     assert_eq!((String::from_utf8_lossy(&output.stdout).as_ref(), output.stderr.as_slice()), (all.as_str(), &b""[..]));
 }
 
 #[test]
-fn what_is_not_there() {
+fn missing_logs_and_unknown_options_are_errors() {
     let node = Node::new("absent");
     let failure = |text: &str| (1, String::new(), format!("initctl: error: {text}\n"));
 
@@ -277,7 +280,7 @@ fn following_goes_on_after_a_file_was_emptied_and_takes_new_units_in() {
     assert_eq!(following.line() + "\n", "web | ".to_owned() + &at(2, "two"));
 
     node.put("web.log", "");
-    wait_until_read(&following, &node.log_dir().join("web.log"));
+    wait_until_truncation_is_seen(&following, &node.log_dir().join("web.log"));
     node.add("web.log", "2026-01-31T12:00:03.000Z thr");
     node.add("web.log", "ee\n");
     assert_eq!(following.line() + "\n", "web | ".to_owned() + &at(3, "three"));
@@ -287,7 +290,7 @@ fn following_goes_on_after_a_file_was_emptied_and_takes_new_units_in() {
 }
 
 #[test]
-fn a_line_that_was_taken_back_is_shown_as_it_came_again() {
+fn following_drops_a_partial_line_that_was_truncated_away() {
     let node = Node::new("taken-back");
     node.put("web.log", &at(1, "one"));
     let following = node.follow("web -n 1");
@@ -300,7 +303,7 @@ fn a_line_that_was_taken_back_is_shown_as_it_came_again() {
     wait_until("what there is of it is read", || position(&following, &file) == Some(whole + 30));
 
     fs::File::options().write(true).open(&file).and_then(|file| file.set_len(whole)).expect("taken back");
-    wait_until_read(&following, &file);
+    wait_until_truncation_is_seen(&following, &file);
 
     node.add("web.log", &at(3, "three"));
     assert_eq!(following.line() + "\n", at(3, "three"));
@@ -345,7 +348,7 @@ fn wait_until(what: &str, holds: impl FnMut() -> bool) {
 
 /// Waits until the follower's position is not beyond the end of the file.
 #[track_caller]
-fn wait_until_read(following: &Following, file: &Path) {
+fn wait_until_truncation_is_seen(following: &Following, file: &Path) {
     let length = || fs::metadata(file).map_or(0, |known| known.len());
     wait_until("it looked", || position(following, file).is_some_and(|position| position <= length()));
 }
@@ -391,7 +394,7 @@ fn following_ends_with_its_reader() {
 }
 
 #[test]
-fn what_was_written_before_the_last_start() {
+fn previous_shows_the_lines_from_before_the_last_start() {
     let node = Node::new("previous");
     let run = node.0.path().join("run/cluster-os");
     fs::create_dir_all(&run).expect("made");

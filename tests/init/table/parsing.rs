@@ -59,7 +59,7 @@ fn every_mistake_at_once() {
 }
 
 #[test]
-fn broken_lines_and_what_stands_between_them() {
+fn errors_between_syntax_errors_are_reported_too() {
     assert_golden_errors("units-broken");
 }
 
@@ -69,18 +69,18 @@ fn mistakes_from_other_formats_are_explained() {
 }
 
 #[test]
-fn mistakes_of_what_shapes_a_process() {
+fn invalid_process_attributes_are_reported() {
     assert_golden_errors("units-process");
 }
 
 #[test]
-fn mistakes_of_what_keeps_a_unit_going() {
+fn invalid_supervision_keys_are_reported() {
     assert_golden_errors("units-upkeep");
 }
 
 /// Parses a table whose `exec` is the single string `text`, which is an error. Returns the line that the parser
 /// suggests instead, and the command that this line parses to.
-fn offered(text: &str) -> Option<(String, Vec<String>)> {
+fn suggested_exec(text: &str) -> Option<(String, Vec<String>)> {
     let file = ("a.toml".to_owned(), format!("[unit.a]\nexec = '''\n{text}'''\n"));
     let errors = parse_table(&[file]).expect_err("one text is no command");
     let line = errors[0].suggestion.as_deref()?.strip_prefix("write a list: ")?;
@@ -106,7 +106,7 @@ fn a_command_written_as_one_text_is_offered_as_a_list_that_does_the_same() {
         "NAME=value printenv NAME",
         "exec printf %s, a",
     ] {
-        let (line, exec) = offered(text).unwrap_or_else(|| panic!("nothing is offered for {text}"));
+        let (line, exec) = suggested_exec(text).unwrap_or_else(|| panic!("nothing is offered for {text}"));
         let run =
             |program: &str, arguments: &[String]| Command::new(program).args(arguments).output().expect("it runs");
         let wanted = run("sh", &["-c".to_owned(), text.to_owned()]);
@@ -121,11 +121,11 @@ fn a_command_written_as_one_text_is_offered_as_a_list_that_does_the_same() {
         (r#"nginx -g "daemon off;""#, r#"exec = ["sh", "-c", "exec nginx -g \"daemon off;\""]"#),
         ("cd /srv && ./serve", r#"exec = ["sh", "-c", "cd /srv && ./serve"]"#),
     ] {
-        assert_eq!(offered(text).expect("a line").0, line);
+        assert_eq!(suggested_exec(text).expect("a line").0, line);
     }
 
     for text in ["", "  ", "echo it's", "echo \\"] {
-        assert_eq!(offered(text), None, "{text}");
+        assert_eq!(suggested_exec(text), None, "{text}");
     }
 }
 
@@ -392,7 +392,7 @@ fn mistakes_come_in_the_order_of_files_and_lines() {
 }
 
 #[test]
-fn nothing_is_an_empty_table() {
+fn empty_input_parses_to_an_empty_table() {
     assert_eq!(good(&[]), Table::default());
     assert_eq!(good(&["", "# nothing\n", "[unit]\n"]), Table::default());
 }
@@ -411,7 +411,7 @@ fn too_many_units() {
 }
 
 #[test]
-fn a_table_full_of_mistakes_is_not_compared_with_itself() {
+fn at_most_100_errors_are_reported() {
     let text: String = (0..105)
         .map(|number| format!("[unit.unit{number:03}]\nexec = [\"a\"]\nneeds = [\"unnit{number:03}\"]\n"))
         .collect();
@@ -506,7 +506,7 @@ fn placeholders_and_impossible_conditions_cause_a_warning() {
 }
 
 #[test]
-fn what_is_probably_not_meant() {
+fn shell_syntax_and_disabled_dependencies_cause_a_warning() {
     let text = "
         [unit.db]
         exec = [\"db\"]
@@ -553,18 +553,18 @@ fn what_is_probably_not_meant() {
         r#"["sh", "-c", "a && b"]"#,
     ];
     let units = commands.iter().enumerate().map(|(at, exec)| format!("[unit.u{at}]\nexec = {exec}\n"));
-    let operator = |operator| format!("has \"{operator}\" in it, which is an argument where there is no shell");
+    let complaint = |operator| format!("has \"{operator}\" in it, which is an argument where there is no shell");
     assert_eq!(
         warnings_of(&units.collect::<String>()),
         [
-            format!("0.toml:2:1: exec of unit u0 {}; write exec = [\"nginx\"]", operator("&")),
+            format!("0.toml:2:1: exec of unit u0 {}; write exec = [\"nginx\"]", complaint("&")),
             format!(
                 "0.toml:4:1: exec of unit u1 {}; write exec = [\"sh\", \"-c\", \"cd /srv && './run it'\"]",
-                operator("&&")
+                complaint("&&")
             ),
             format!(
                 "0.toml:6:1: exec of unit u2 {}; write exec = [\"sh\", \"-c\", \"exec a 'it'\\\\''s' > /dev/null 2>&1\"]",
-                operator(">")
+                complaint(">")
             ),
         ]
     );
@@ -577,7 +577,7 @@ fn a_command_with_variables_is_offered_as_one_that_expands_them() {
     let text = "[unit.a]\nexec = [\"printf\", \"<%s>\", \"a $HOME_OF_A \\\"`$$ ${X} \\\\\", \"it's $1\", \"\"]\n";
     let line = lint(&files(&[text]))[0].suggestion.clone().expect("a suggestion");
     let exec = good(&[&format!("[unit.a]\n{}\n", line.strip_prefix("write ").expect("a line"))]).units[0].exec.clone();
-    let message =
+    let output =
         Command::new(&exec[0]).args(&exec[1..]).env("HOME_OF_A", "b  c").env("X", "*").output().expect("it runs");
-    assert_eq!(String::from_utf8_lossy(&message.stdout), "<a b  c \"`$$ * \\><it's $1><>");
+    assert_eq!(String::from_utf8_lossy(&output.stdout), "<a b  c \"`$$ * \\><it's $1><>");
 }

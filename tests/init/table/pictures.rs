@@ -14,7 +14,7 @@ fn well_formed(text: &str) -> Result<usize, String> {
     let mut elements = 0;
     while let Some(at) = rest.find('<') {
         let (before, tag) = rest.split_at(at);
-        entities(before)?;
+        check_text(before)?;
         if open.is_empty() && elements > 0 && !before.trim().is_empty() {
             return Err(format!("text outside of the root: {before:?}"));
         }
@@ -33,7 +33,7 @@ fn well_formed(text: &str) -> Result<usize, String> {
 
         let (inside, is_self_closing) = inside.strip_suffix('/').map_or((inside, false), |inside| (inside, true));
         let (name, attributes) = inside.split_once(' ').unwrap_or((inside, ""));
-        self::attributes(attributes).map_err(|wrong| format!("<{name} {attributes}>: {wrong}"))?;
+        check_attributes(attributes).map_err(|wrong| format!("<{name} {attributes}>: {wrong}"))?;
         if open.is_empty() && elements > 0 {
             return Err(format!("a second root <{name}>"));
         }
@@ -46,13 +46,13 @@ fn well_formed(text: &str) -> Result<usize, String> {
 }
 
 /// Checks that all attributes are quoted and unique.
-fn attributes(text: &str) -> Result<(), String> {
+fn check_attributes(text: &str) -> Result<(), String> {
     let mut rest = text.trim();
     let mut seen = Vec::new();
     while !rest.is_empty() {
         let (name, more) = rest.split_once("=\"").ok_or("an attribute has no value")?;
         let (value, more) = more.split_once('"').ok_or("a value has no end")?;
-        entities(value)?;
+        check_text(value)?;
         if name.contains([' ', '<', '"']) || seen.contains(&name) {
             return Err(format!("the attribute {name:?}"));
         }
@@ -63,19 +63,21 @@ fn attributes(text: &str) -> Result<(), String> {
 }
 
 /// Checks that a text has only valid entities and no control characters.
-fn entities(text: &str) -> Result<(), String> {
+fn check_text(text: &str) -> Result<(), String> {
     for part in text.split('&').skip(1) {
         let (name, _) = part.split_once(';').ok_or_else(|| format!("a bare & before {part:?}"))?;
         if !["amp", "lt", "gt", "quot", "#39"].contains(&name) {
             return Err(format!("the entity {name:?}"));
         }
     }
-    let odd = text.chars().find(|letter| letter.is_control() && *letter != '\n');
-    odd.map_or(Ok(()), |odd| Err(format!("the control character {odd:?}")))
+    match text.chars().find(|letter| letter.is_control() && *letter != '\n') {
+        Some(control) => Err(format!("the control character {control:?}")),
+        None => Ok(()),
+    }
 }
 
 #[test]
-fn what_is_no_xml_is_found() {
+fn the_xml_check_rejects_malformed_documents() {
     assert_eq!(well_formed("<a b=\"1\" c=\"&lt;\"><d/>x &amp; y</a>\n"), Ok(2));
 
     for bad in [
@@ -128,7 +130,7 @@ fn the_graph_of_a_table() {
 }
 
 #[test]
-fn how_the_node_came_up() {
+fn the_boot_chart_as_svg_and_as_text() {
     let dir = TempRoot::new("chart");
     dir.put(&golden("status-units.json"));
     let (code, svg, err) = run(&["boot-chart", "--root", dir.root()]);

@@ -149,11 +149,17 @@ fn markdown(text: &str) -> String {
     let mut marked = String::new();
     let mut rest = text;
     while !rest.is_empty() {
-        let code = if rest.starts_with('(') { None } else { code_length(rest) };
-        let length = code.or_else(|| rest.find([' ', '(']).map(|gap| gap + 1)).unwrap_or(rest.len());
-        let (part, after) = rest.split_at(length);
-        marked += &if code.is_some() { format!("`{}`", part.trim_matches(['`', '\''])) } else { part.to_owned() };
-        rest = after;
+        if !rest.starts_with('(')
+            && let Some(length) = code_length(rest)
+        {
+            marked += &code(rest[..length].trim_matches(['`', '\'']));
+            rest = &rest[length..];
+        } else {
+            // Plain text is copied up to and including the next space or opening parenthesis.
+            let length = rest.find([' ', '(']).map_or(rest.len(), |gap| gap + 1);
+            marked += &rest[..length];
+            rest = &rest[length..];
+        }
     }
     marked
 }
@@ -330,7 +336,9 @@ fn man_page(path: &str, arguments: &[&str]) -> String {
             let mut rows = Vec::new();
             // `.TP` is followed by two lines: the name of an item, and its meaning.
             while lines.next_if_eq(&".TP").is_some() {
-                rows.push(["", "`"].map(|bold| unescaped(lines.next().expect("an item"), bold)).into());
+                let name = unescaped(lines.next().expect("an item"), "");
+                let meaning = unescaped(lines.next().expect("an item"), "`");
+                rows.push((name, meaning));
             }
             page += &table(if title == "EXIT STATUS" { "status" } else { "name" }, &rows, code);
             page += &match lines.next() {

@@ -7,14 +7,15 @@ use clusteros_init::rng::{Rng, SplitMix64};
 use clusteros_init::unit::parser::parse_table;
 
 /// The shipped unit table.
-fn text() -> String {
+fn shipped_text() -> String {
     let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("rootfs/etc/cluster-os/units.toml");
     std::fs::read_to_string(&path).unwrap_or_else(|e| panic!("unable to read {}: {e}", path.display()))
 }
 
 #[test]
-fn it_is_good() {
-    let table = parse_table(&[("units.toml".to_owned(), text())]).unwrap_or_else(|errors| panic!("{errors:#?}"));
+fn the_shipped_table_is_valid_and_in_start_order() {
+    let table =
+        parse_table(&[("units.toml".to_owned(), shipped_text())]).unwrap_or_else(|errors| panic!("{errors:#?}"));
     let name = |id: clusteros_init::unit::UnitId| table.units[id.index()].name.as_str();
     let order: Vec<&str> = table.order().into_iter().map(name).collect();
     assert_eq!(order, ["identity", "wg0", "gossip", "node-agent", "k3s-pods", "k3s", "k3s-node"]);
@@ -23,7 +24,8 @@ fn it_is_good() {
 /// PID 1 gives each of `k3s-node` and `k3s-pods` at most half of the remaining shutdown budget.
 #[test]
 fn the_full_budget_covers_the_grace_periods_of_pods() {
-    let table = parse_table(&[("units.toml".to_owned(), text())]).unwrap_or_else(|errors| panic!("{errors:#?}"));
+    let table =
+        parse_table(&[("units.toml".to_owned(), shipped_text())]).unwrap_or_else(|errors| panic!("{errors:#?}"));
     let timeout = |name: &str| table.units.iter().find(|unit| unit.name == name).expect(name).stop_timeout;
 
     assert_eq!([timeout("k3s-node"), timeout("k3s-pods")], [DRAIN_STOP_TIMEOUT, PODS_STOP_TIMEOUT]);
@@ -33,7 +35,8 @@ fn the_full_budget_covers_the_grace_periods_of_pods() {
 /// `gossipd` does not need the cluster key.
 #[test]
 fn gossip_does_not_inherit_the_key_of_the_cluster() {
-    let table = parse_table(&[("units.toml".to_owned(), text())]).unwrap_or_else(|errors| panic!("{errors:#?}"));
+    let table =
+        parse_table(&[("units.toml".to_owned(), shipped_text())]).unwrap_or_else(|errors| panic!("{errors:#?}"));
     let gossip = table.units.iter().find(|unit| unit.name == "gossip").expect("the unit");
     assert!(gossip.attributes.clear_env);
     assert!(!gossip.attributes.pass_env.iter().any(|name| name == "CLUSTER_AUTH_KEY"));
@@ -43,7 +46,7 @@ fn gossip_does_not_inherit_the_key_of_the_cluster() {
 /// every error must name an existing line.
 #[test]
 fn damaged_bytes_never_panic() {
-    let whole = text().into_bytes();
+    let whole = shipped_text().into_bytes();
     let rng = &mut SplitMix64(0x5eed_0f7a_b1e5);
     let mut good = 0;
     let mut bad = 0;

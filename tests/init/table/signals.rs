@@ -17,6 +17,7 @@ kernel: never delivered. From outside the namespace KILL ends PID 1 and STOP sto
 
 ";
 
+/// The meaning of each signal in each mode matches the golden table.
 #[test]
 fn every_signal_means_what_it_meant() {
     let mut notes: Vec<String> = Vec::new();
@@ -47,9 +48,9 @@ fn every_signal_means_what_it_meant() {
 fn noted(meaning: &str, notes: &mut Vec<String>) -> String {
     let Some((before, sentence)) = meaning.split_once('"') else { return meaning.to_owned() };
     let sentence = sentence.trim_end_matches(['"', ')']).to_owned();
-    let at = notes.iter().position(|known| *known == sentence).unwrap_or_else(|| {
-        notes.push(sentence);
-        notes.len() - 1
-    });
+    if !notes.contains(&sentence) {
+        notes.push(sentence.clone());
+    }
+    let at = notes.iter().position(|known| *known == sentence).expect("a known note");
     format!("{before}{})", at + 1)
 }

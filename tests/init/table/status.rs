@@ -168,7 +168,7 @@ fn the_document() {
 }
 
 #[test]
-fn the_last_line() {
+fn the_summary_counts_the_units_and_names_a_problem() {
     let summary = |views: &[UnitView<'_>], goal| status(views, goal).summary();
     let up = view("a", "up", 1);
     let waiting = UnitView { why: Some("waiting for identity (starting)".to_owned()), ..view("gossip", "waiting", 1) };

@@ -25,7 +25,7 @@ fn session(root: &str, line: &str) -> String {
 }
 
 /// Compares the sessions of these command lines with a golden file.
-fn transcript(name: &str, root: &str, lines: &[&str]) {
+fn assert_transcript(name: &str, root: &str, lines: &[&str]) {
     assert_golden(
         &format!("systemd_compat/{name}.txt"),
         &lines.iter().map(|line| session(root, line)).collect::<Vec<_>>().join("\n"),
@@ -60,7 +60,7 @@ fn node(name: &str) -> TempRoot {
 #[test]
 fn systemctl_answers_in_systemds_words() {
     let node = node("systemctl");
-    transcript(
+    assert_transcript(
         "systemctl",
         node.root(),
         &[
@@ -99,7 +99,7 @@ fn systemctl_answers_in_systemds_words() {
 #[test]
 fn properties() {
     let node = node("properties");
-    transcript(
+    assert_transcript(
         "show",
         node.root(),
         &[
@@ -116,9 +116,9 @@ fn properties() {
 }
 
 #[test]
-fn what_is_not_here_is_said() {
+fn unsupported_commands_and_invalid_arguments_are_explained() {
     let node = node("missing");
-    transcript(
+    assert_transcript(
         "missing",
         node.root(),
         &[
@@ -156,7 +156,7 @@ fn what_is_not_here_is_said() {
 #[test]
 fn journalctl_shows_what_units_wrote() {
     let node = node("journalctl");
-    transcript(
+    assert_transcript(
         "journalctl",
         node.root(),
         &[

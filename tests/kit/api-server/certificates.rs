@@ -55,9 +55,11 @@ fn certificate(name: &str, address: Option<IpAddr>) -> Vec<u8> {
 /// occurrence of each attribute is the subject's.
 pub fn subject(certificate: &[u8]) -> (String, String) {
     let last = |oid: &[u8]| {
-        let value = &certificate[certificate.windows(oid.len()).rposition(|it| it == oid)? + oid.len()..];
-        // The value has one byte for its type and one for its length.
-        String::from_utf8(value[2..][..value[1].into()].to_vec()).ok()
+        let oid_at = certificate.windows(oid.len()).rposition(|window| window == oid)?;
+        // The value has one byte for its type, one for its length, and then its text.
+        let value = &certificate[oid_at + oid.len()..];
+        let length = usize::from(value[1]);
+        String::from_utf8(value[2..2 + length].to_vec()).ok()
     };
     (last(COMMON_NAME).unwrap_or_default(), last(ORGANIZATION).unwrap_or_default())
 }

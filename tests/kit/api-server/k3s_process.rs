@@ -65,23 +65,23 @@ pub fn run(arguments: &str, responder: &[String]) -> ! {
         let responder = responder.to_vec();
         thread::spawn(move || crate::serve(&listener, &responder));
     }
-    for (variable, pod) in [("STAND_IN_SHIM", false), ("STAND_IN_POD", true)] {
+    for (variable, is_pod) in [("STAND_IN_SHIM", false), ("STAND_IN_POD", true)] {
         if let Ok(path) = std::env::var(variable) {
-            leave_behind(Path::new(&path), pod);
+            leave_behind(Path::new(&path), is_pod);
         }
     }
     if let Ok(root) = std::env::var("STAND_IN_LEFT") {
-        leave_all(&root);
+        create_pod_leftovers(&root);
     }
 
     run_until(&is_stopping);
 
     eprintln!("{}", clusteros_kit::K3S_STOPS);
     let end = Instant::now() + milliseconds("STAND_IN_END");
-    while Instant::now() < end || names_a_file("STAND_IN_HOLD") {
+    while Instant::now() < end || named_file_exists("STAND_IN_HOLD") {
         park_timeout(POLL_INTERVAL);
     }
-    exit(status());
+    exit(exit_status());
 }
 
 /// Starts containerd and reports READY=1. Exits if a component fails.
@@ -93,10 +93,10 @@ fn run_until(is_stopping: &AtomicBool) {
 
     let mut is_ready = false;
     while !is_stopping.load(Ordering::SeqCst) {
-        if names_a_file("STAND_IN_FAIL") || containerd.try_wait().is_ok_and(|ended| ended.is_some()) {
-            exit(status());
+        if named_file_exists("STAND_IN_FAIL") || containerd.try_wait().is_ok_and(|ended| ended.is_some()) {
+            exit(exit_status());
         }
-        if !is_ready && !names_a_file("STAND_IN_HOLD") {
+        if !is_ready && !named_file_exists("STAND_IN_HOLD") {
             notify();
             println!("k3s stand-in is up and running");
             is_ready = true;
@@ -121,12 +121,12 @@ fn is_set(variable: &str) -> bool {
     std::env::var_os(variable).is_some()
 }
 
-fn names_a_file(variable: &str) -> bool {
+fn named_file_exists(variable: &str) -> bool {
     std::env::var_os(variable).is_some_and(|path| Path::new(&path).exists())
 }
 
 /// The exit status after SIGTERM, and after the failure of a component: 1 for k3s 1.21, and 0 from 1.33 on.
-fn status() -> i32 {
+fn exit_status() -> i32 {
     i32::from(std::env::var("STAND_IN_VERSION").is_ok_and(|version| version.starts_with("v1.21.")))
 }
 
@@ -181,11 +181,11 @@ fn notify() {
 }
 
 /// Starts a shim or a process of a pod, which outlives this one, and writes its pid to `path`.
-fn leave_behind(path: &Path, pod: bool) {
-    let commands = format!("{} sleep 1000000 >/dev/null 2>&1 & echo $!", if pod { "setsid" } else { "" });
+fn leave_behind(path: &Path, is_pod: bool) {
+    let commands = format!("{} sleep 1000000 >/dev/null 2>&1 & echo $!", if is_pod { "setsid" } else { "" });
     let output = Command::new("sh").args(["-c", &commands]).process_group(0).stdin(Stdio::null()).output().expect("sh");
     let pid = String::from_utf8_lossy(&output.stdout).trim().to_owned();
-    if pod {
+    if is_pod {
         let directory = format!("{CGROUP_ROOT}/kubepods/pod");
         fs::create_dir_all(&directory).expect("a cgroup");
         fs::write(format!("{directory}/cgroup.procs"), &pid).expect("moved");
@@ -194,7 +194,7 @@ fn leave_behind(path: &Path, pod: bool) {
 }
 
 /// Creates the leftovers of pods, unless they exist from an earlier start.
-fn leave_all(root: &str) {
+fn create_pod_leftovers(root: &str) {
     fs::create_dir_all(format!("{root}/var/lib/rancher/k3s/agent")).expect("a directory");
     fs::write(
         format!("{root}/var/lib/rancher/k3s/agent/kubelet.kubeconfig"),

@@ -96,8 +96,9 @@ fn connection(mut stream: TcpStream, program: &[String]) -> io::Result<()> {
     }
 
     // Bytes 3 and 4 of the record header are the length of the ClientHello.
+    let hello_length = u16::from_be_bytes([header[3], header[4]]);
     let mut hello = header.to_vec();
-    (&stream).take(u16::from_be_bytes([header[3], header[4]]).into()).read_to_end(&mut hello)?;
+    (&stream).take(hello_length.into()).read_to_end(&mut hello)?;
     let mut acceptor = Acceptor::default();
     acceptor.read_tls(&mut &hello[..])?;
     let accepted = acceptor.accept().ok().flatten().ok_or(io::ErrorKind::InvalidData)?;
@@ -159,7 +160,9 @@ fn respond(stream: impl Read, program: &[String], client: &[u8]) -> io::Result<V
 
     let child = command.spawn()?;
     // The program need not read the body, so a failed write is ignored.
-    drop(child.stdin.as_ref().map(|mut stdin| stdin.write_all(&body)));
+    if let Some(mut stdin) = child.stdin.as_ref() {
+        drop(stdin.write_all(&body));
+    }
     let output = child.wait_with_output()?;
 
     let (status, body) = match output.status.code() {
