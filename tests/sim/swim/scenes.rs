@@ -8,7 +8,7 @@ use clusteros_init::rng::Rng;
 use clusteros_init::unit::Time;
 
 use super::uplinks::{Uplinks, home};
-use super::world::{Change, Traffic, World};
+use super::world::{Change, LogEntry, Traffic, World};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -32,8 +32,8 @@ pub fn gather(seed: u64, nodes: usize) -> Duration {
         world.pass(wait);
         world.start(node, b"tags");
         if node > 0 {
-            let seed = world.rng.below(node.min(3));
-            world.join(node, seed);
+            let target = world.rng.below(node.min(3));
+            world.join(node, target);
         }
     }
 
@@ -132,8 +132,8 @@ pub fn leave(seed: u64, nodes: usize) -> [Duration; 2] {
     let began = world.now;
     world.leave(chosen);
     let departed = world.until(MINUTE, |world| world.has_departed(chosen)).expect("it has left");
-    let others = |world: &World| world.log.iter().filter(|line| line.observer != chosen).count();
-    let all_notified = |world: &World| world.log.len() >= nodes - 1 && others(world) == nodes - 1;
+    let notified_others = |world: &World| world.log.iter().filter(|line| line.observer != chosen).count();
+    let all_notified = |world: &World| world.log.len() >= nodes - 1 && notified_others(world) == nodes - 1;
     world.until(MINUTE, all_notified).expect("every node knows it");
     let known = world.log.last().expect("a member hears of it").at.since(began);
 
@@ -228,20 +228,20 @@ pub fn lose(seed: u64, nodes: usize, loss: f64, span: Duration, goes_on: bool) -
     let settled = world.until(2 * MINUTE, World::is_settled).expect("what was believed wrongly is taken back");
     assert!(world.is_consistent());
 
-    // `open` has the time since which an observer considers a member dead. `last` has each member's latest failure.
-    let mut open = HashMap::<(usize, usize), Time>::new();
-    let mut last = HashMap::<usize, Time>::new();
+    // For each observer and member: since when the observer considers the member dead.
+    let mut dead_since = HashMap::<(usize, usize), Time>::new();
+    let mut last_failure = HashMap::<usize, Time>::new();
     let mut failures = FalseFailures { incidents: 0, spans: Vec::new(), settled };
     for line in &world.log {
         let pair = (line.observer, line.subject);
         match line.change {
             Change::Failed => {
-                let before = last.insert(line.subject, line.at);
+                let before = last_failure.insert(line.subject, line.at);
                 // Failures of one member that are at most a minute apart count as one incident.
                 failures.incidents += usize::from(before.is_none_or(|before| line.at.since(before) > MINUTE));
-                open.insert(pair, line.at);
+                dead_since.insert(pair, line.at);
             }
-            Change::Joined => failures.spans.extend(open.remove(&pair).map(|since| line.at.since(since))),
+            Change::Joined => failures.spans.extend(dead_since.remove(&pair).map(|since| line.at.since(since))),
             Change::Left | Change::Conflict | Change::Updated => panic!("{line:?}: no node did that"),
         }
     }
@@ -298,8 +298,8 @@ pub fn split(seed: u64, nodes: usize, span: Duration) -> Duration {
     (0..nodes).for_each(|node| world.side(node, usize::from(node >= half)));
     world.cut = true;
     world.pass(span);
-    let crossing = |line: &&super::world::LogEntry| (line.observer >= half) != (line.subject >= half);
-    assert!(world.log.iter().all(|line| crossing(&line)), "only those of the other side fail");
+    let crosses_cut = |line: &LogEntry| (line.observer >= half) != (line.subject >= half);
+    assert!(world.log.iter().all(crosses_cut), "only those of the other side fail");
     assert_eq!(world.log.len(), 2 * half * (nodes - half), "and all of them do");
 
     world.log = Vec::new();

@@ -28,15 +28,19 @@ impl Uplinks {
     /// Sends a packet. Returns its time in the queue; `None` if the queue is full.
     pub fn send(&mut self, now: Time, from: usize, to: usize, bytes: usize) -> Option<Duration> {
         // Only a packet that leaves a home uses an uplink.
-        let Some(home) = home(from).filter(|own| home(to) != Some(*own)) else { return Some(Duration::ZERO) };
-        let queue = self.empty_at[home].since(now);
+        let Some(uplink) = home(from) else { return Some(Duration::ZERO) };
+        if home(to) == Some(uplink) {
+            return Some(Duration::ZERO);
+        }
+
+        let queue = self.empty_at[uplink].since(now);
         if queue >= MAX_QUEUE {
             return None;
         }
 
         let bytes = bytes + OVERHEAD_BYTES;
         let delay = queue + Duration::from_secs_f64(bytes as f64 / BYTES_PER_SECOND);
-        self.empty_at[home] = now + delay;
+        self.empty_at[uplink] = now + delay;
         self.sent_bytes += bytes;
         Some(delay)
     }

@@ -280,7 +280,7 @@ impl World {
         }
         self.up += 1;
         let first = self.rng.fraction();
-        self.at(self.now + Duration::from_secs(30).mul_f64(first), node, SimEvent::Reconnect);
+        self.schedule(self.now + Duration::from_secs(30).mul_f64(first), node, SimEvent::Reconnect);
         self.arm(node);
     }
 
@@ -375,11 +375,12 @@ impl World {
         if !self.nodes[node].up {
             return;
         }
+        // An event for a stopped process waits until that resumes.
         let Node { resumes_at, tick_at, .. } = &mut self.nodes[node];
         if at < *resumes_at {
             let resumes_at = *resumes_at;
             *tick_at = tick_at.map(|at| at.max(resumes_at));
-            return self.at(resumes_at, node, what);
+            return self.schedule(resumes_at, node, what);
         }
         match what {
             SimEvent::Tick => {
@@ -434,12 +435,12 @@ impl World {
             && state.tick_at.is_none_or(|at| due < at)
         {
             state.tick_at = Some(due);
-            self.at(due, node, SimEvent::Tick);
+            self.schedule(due, node, SimEvent::Tick);
         }
     }
 
     /// Schedules an event for a node.
-    fn at(&mut self, at: Time, node: usize, what: SimEvent) {
+    fn schedule(&mut self, at: Time, node: usize, what: SimEvent) {
         self.order += 1;
         self.queue.push(Entry { at, order: self.order, node, what });
     }
@@ -455,15 +456,11 @@ impl World {
                     if self.nodes.get(to).is_some_and(|there| there.resumes_at >= deadline) {
                         continue;
                     }
-                    // The handshake and the ping take a round trip each.
-                    let packets = [(node, to), (to, node)].repeat(2).into_iter();
-                    let Some(queued) = packets.map(|(from, to)| self.enqueue(from, to, 0)).sum::<Option<_>>() else {
-                        continue;
-                    };
+                    let Some(queued) = self.enqueue_stream_ping(node, to) else { continue };
                     let back = self.now + self.stream_trip() + self.stream_trip() + queued;
                     let outcome = if self.reaches(node, to) { Outcome::Answered } else { Outcome::Refused };
                     if (outcome == Outcome::Answered || self.is_refused(node, to)) && back < deadline {
-                        self.at(back, node, SimEvent::Inject(Event::StreamPinged { probe, outcome }));
+                        self.schedule(back, node, SimEvent::Inject(Event::StreamPinged { probe, outcome }));
                     }
                 }
                 Action::PushPull { to, .. } => {
@@ -520,6 +517,16 @@ impl World {
         self.uplinks.as_mut().map_or(Some(Duration::ZERO), |uplinks| uplinks.send(self.now, node, other, bytes))
     }
 
+    /// Like [`World::enqueue`], for the two round trips of a ping on a stream: the handshake, and the ping itself.
+    fn enqueue_stream_ping(&mut self, node: usize, other: usize) -> Option<Duration> {
+        let mut queued = Duration::ZERO;
+        for _ in 0..2 {
+            queued += self.enqueue(node, other, 0)?;
+            queued += self.enqueue(other, node, 0)?;
+        }
+        Some(queued)
+    }
+
     /// Whether a datagram is lost, at random.
     fn lost(&mut self) -> bool {
         self.loss > 0.0 && self.rng.fraction() < self.loss
@@ -562,10 +569,10 @@ impl World {
         let Some(other) = node_at(to) else { return };
         let Some(queued) = self.enqueue(node, other, size) else { return };
         if self.reaches(node, other) {
-            self.at(self.now + trip + queued, other, SimEvent::Datagram { from: address_of(node), parts });
+            self.schedule(self.now + trip + queued, other, SimEvent::Datagram { from: address_of(node), parts });
         } else if self.is_refused(node, other) && !self.lost() {
             let back = self.trip();
-            self.at(self.now + trip + back, node, SimEvent::Inject(Event::PortUnreachable { to }));
+            self.schedule(self.now + trip + back, node, SimEvent::Inject(Event::PortUnreachable { to }));
         }
     }
 
@@ -587,14 +594,14 @@ impl World {
         if self.reaches(node, to)
             && let Some(queued) = self.enqueue(node, to, bytes)
         {
-            self.at(self.now + trip + queued, to, SimEvent::Half { from: node, remote, answer });
+            self.schedule(self.now + trip + queued, to, SimEvent::Half { from: node, remote, answer });
         }
     }
 
     /// Schedules the next reconnect attempt, and may contact a random failed member. The probability grows with the
     /// number of failed members.
     fn reconnect(&mut self, node: usize) {
-        self.at(self.now + Duration::from_secs(30), node, SimEvent::Reconnect);
+        self.schedule(self.now + Duration::from_secs(30), node, SimEvent::Reconnect);
         let Node { failed, sees, rng, .. } = &mut self.nodes[node];
         if !self.reconnect || failed.is_empty() {
             return;

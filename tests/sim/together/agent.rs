@@ -232,10 +232,10 @@ impl Agent {
         let mut whole = self.reconciler.peering().clone();
         whole.compare_all_next();
         let known = self.reconciler.observed().expect("the device is open");
-        let again = whole
+        let remaining = whole
             .difference(known, self.reconciler.roster(), NAT_KEEPALIVE_SECS, members < 2, now.whole_seconds().unix())
             .operations;
-        let twice = again.iter().find(|again| operations.iter().any(|done| done.key() == again.key()));
+        let twice = remaining.iter().find(|left| operations.iter().any(|done| done.key() == left.key()));
         assert!(twice.is_none(), "what was done need not be done again: {twice:?}");
     }
 }
@@ -312,7 +312,9 @@ impl Cluster {
     /// Copies the keyring that the node's gossip has written to the agent's disk.
     pub(super) fn sync_keyring(&mut self, at: usize) {
         let disk = &mut self.agents[at].disk;
-        if let Some(ring) = self.world.hosts[at].keyring.as_ref().filter(|ring| ring.keys().ne(disk.ring.keys())) {
+        if let Some(ring) = &self.world.hosts[at].keyring
+            && ring.keys().ne(disk.ring.keys())
+        {
             disk.store_ring(ring);
         }
     }

@@ -57,7 +57,7 @@ pub struct Cluster {
     /// When all agents last read the membership, which they do once a minute.
     last_full_read: Time,
     /// Parsed tags, which all agents share.
-    read: HashMap<Vec<u8>, Arc<Tags>>,
+    parsed_tags: HashMap<Vec<u8>, Arc<Tags>>,
     /// The last membership that each agent got.
     pub(super) member_caches: Vec<MemberCache>,
     names: Vec<Name>,
@@ -90,36 +90,24 @@ impl Cluster {
         let subnet = format!("10.42.0.0/{prefix}").parse().expect("a subnet");
         let world = World::new(seed);
         let rng = SplitMix64(!seed);
-        let read = HashMap::new();
-        let agents = Vec::new();
-        let present = Vec::new();
-        let member_caches = Vec::new();
-        let names = Vec::new();
-        let last_handshake = Time::ZERO;
-        let last_full_read = Time::ZERO;
-        let copies = Vec::new();
-        let in_flight = Vec::new();
-        let pace = TURN_INTERVAL;
-        let profile = LAN;
-        let suspect = 0;
         Cluster {
             world,
-            agents,
-            present,
+            agents: Vec::new(),
+            present: Vec::new(),
             rng,
             subnet,
-            last_handshake,
-            last_full_read,
-            read,
-            member_caches,
-            names,
-            suspect,
-            copies,
-            in_flight,
+            last_handshake: Time::ZERO,
+            last_full_read: Time::ZERO,
+            parsed_tags: HashMap::new(),
+            member_caches: Vec::new(),
+            names: Vec::new(),
+            suspect: 0,
+            copies: Vec::new(),
+            in_flight: Vec::new(),
             journal: None,
             regression: None,
-            pace,
-            profile,
+            pace: TURN_INTERVAL,
+            profile: LAN,
         }
     }
 
@@ -497,7 +485,7 @@ impl Cluster {
         self.member_caches.push(MemberCache::default());
         self.names.push(name.clone());
         let profile = self.profile;
-        let start_new = self.world.start(|setup| {
+        let host_index = self.world.start(|setup| {
             setup.serf.name = name;
             setup.serf.tags = tags;
             setup.seeds = seeds;
@@ -505,7 +493,7 @@ impl Cluster {
             setup.profile = profile;
             setup.serf.encrypted = true;
         });
-        assert_eq!(start_new, at);
+        assert_eq!(host_index, at);
     }
 
     /// Restarts a node with the files on its disk. For `through`, see [`Cluster::seeds`].
@@ -616,7 +604,7 @@ impl Cluster {
     /// Passes the current membership to an agent.
     fn send_members(&mut self, at: usize) {
         let Some(node) = &self.world.hosts[at].node else { return };
-        self.member_caches[at].follow(node.serf().members(), &mut self.read);
+        self.member_caches[at].follow(node.serf().members(), &mut self.parsed_tags);
         self.handle(at, reconciler::Event::Members(self.member_caches[at].members.clone()));
     }
 
@@ -671,6 +659,7 @@ impl Cluster {
             }
         }
 
+        // Moves the suspect to the front.
         present.sort_by_key(|at| *at != self.suspect);
         for at in &present {
             self.suspect = *at;

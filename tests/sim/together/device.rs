@@ -63,21 +63,27 @@ impl Device {
 
 /// The bytes of a peer in a message: the nest, the key, the flags, and the changed attributes.
 fn size(operation: &Operation) -> usize {
-    // The attributes have these sizes: a nest 4, a key 36, the flags or a keepalive 8, and an endpoint 20. An allowed
-    // network has 28 for IPv4, and 40 for IPv6.
+    const NEST: usize = 4;
+    const KEY: usize = 36;
+    const FLAGS: usize = 8;
+    const KEEPALIVE: usize = 8;
+    const ENDPOINT: usize = 20;
+    const IPV4_NETWORK: usize = 28;
+    const IPV6_NETWORK: usize = 40;
+
     let networks = |all: &[(IpAddr, u8)]| {
-        4 + all.iter().map(|(address, _)| if address.is_ipv4() { 28 } else { 40 }).sum::<usize>()
+        NEST + all.iter().map(|(address, _)| if address.is_ipv4() { IPV4_NETWORK } else { IPV6_NETWORK }).sum::<usize>()
     };
     let if_set = |is_set: bool, size: usize| if is_set { size } else { 0 };
     let changed = match operation {
         Operation::Remove(_) => 0,
-        Operation::Add(spec) => if_set(spec.endpoint.is_some(), 20) + 8 + 36 + networks(&spec.allowed),
+        Operation::Add(spec) => if_set(spec.endpoint.is_some(), ENDPOINT) + KEEPALIVE + KEY + networks(&spec.allowed),
         Operation::Update { endpoint, allowed, keepalive, psk, .. } => {
-            if_set(endpoint.is_some(), 20)
-                + if_set(keepalive.is_some(), 8)
-                + if_set(psk.is_some(), 36)
+            if_set(endpoint.is_some(), ENDPOINT)
+                + if_set(keepalive.is_some(), KEEPALIVE)
+                + if_set(psk.is_some(), KEY)
                 + allowed.as_deref().map_or(0, networks)
         }
     };
-    4 + 36 + 8 + changed
+    NEST + KEY + FLAGS + changed
 }

@@ -75,8 +75,10 @@ impl Cluster {
     fn serve(&mut self, from: usize, to: SocketAddr, bytes: Vec<u8>) -> (Duration, Leg) {
         let listens = |at: &usize| address(*at) == to && self.world.hosts[*at].node.is_some();
         let is_open = !self.world.nat_drops(address(from), to);
-        let Some(at) = (0..self.agents.len()).find(listens).filter(|at| is_open && self.passes(from, *at)) else {
-            return (CONNECT_TIMEOUT, Leg::Timeout(NoResponse::Unreachable));
+        let listener = (0..self.agents.len()).find(listens);
+        let at = match listener {
+            Some(at) if is_open && self.passes(from, at) => at,
+            _ => return (CONNECT_TIMEOUT, Leg::Timeout(NoResponse::Unreachable)),
         };
         let bytes = self.receive(from, at, bytes);
 

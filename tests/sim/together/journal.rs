@@ -47,12 +47,9 @@ impl Held {
                 let expels = barrier.expels.iter().map(|one| one.node_id.clone()).collect();
                 let author = barrier.author.clone();
                 let knows = barrier.knows.clone();
-                held.barriers.extend(barrier.rekeys().then(|| Barrier {
-                    digest: digest.to_string(),
-                    author,
-                    expels,
-                    knows,
-                }));
+                if barrier.rekeys() {
+                    held.barriers.push(Barrier { digest: digest.to_string(), author, expels, knows });
+                }
             } else {
                 let body = serde_json::to_value(&entry.statement.body).expect("JSON");
                 // A summary restates old keys with the number 0. Its author has not chosen them.
@@ -98,10 +95,12 @@ impl Cluster {
 
     /// Records the statements of the agent `at`, if their number has changed.
     pub(super) fn record_statements(&mut self, at: usize) {
-        let (Some(journal), agent) = (&mut self.journal, &mut self.agents[at]) else { return };
+        let Some(journal) = &mut self.journal else { return };
+        let agent = &mut self.agents[at];
         let ledger = agent.reconciler.membership().ledger();
         let count = ledger.entries().size_hint().0;
-        if agent.noted.replace(count) != Some(count) {
+        if agent.noted != Some(count) {
+            agent.noted = Some(count);
             journal.push(JournalEntry::Holds(at, Held::of(ledger)));
         }
     }

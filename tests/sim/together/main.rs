@@ -33,7 +33,7 @@ use kit::gossip_world::World;
 const MINUTE: Duration = Duration::from_secs(60);
 
 #[test]
-fn a_cluster_comes_together_and_each_change_costs_what_it_must() {
+fn a_cluster_converges_and_each_change_touches_only_the_necessary_peers() {
     let seed = seed();
     let nodes = number("MESH_NODES", 25);
     let prefix = number("MESH_PREFIX", if nodes <= 100 { 24 } else { 16 });

@@ -13,7 +13,7 @@ pub struct MemberCache {
     /// The members, in gossip's order.
     pub members: Vec<Member>,
     /// The gossip record from which each entry of `members` was made.
-    read: Vec<Arc<swim::Record>>,
+    records: Vec<Arc<swim::Record>>,
 }
 
 impl MemberCache {
@@ -26,33 +26,33 @@ impl MemberCache {
     ) {
         let mut count = 0;
         for (at, member) in members.enumerate() {
-            let cached = self.read.get(at);
+            let cached = self.records.get(at);
             let is_unchanged = cached.is_some_and(|record| Arc::ptr_eq(record, &member.record));
             let is_same_member = cached.is_some_and(|record| record.name == member.name);
             if !is_unchanged {
                 if is_same_member {
                     self.members[at] = convert(tags, member);
-                    self.read[at] = Arc::clone(&member.record);
+                    self.records[at] = Arc::clone(&member.record);
                 } else {
                     self.members.insert(at, convert(tags, member));
-                    self.read.insert(at, Arc::clone(&member.record));
+                    self.records.insert(at, Arc::clone(&member.record));
                 }
             }
             self.members[at].status = Status::parse(member.status.as_str());
             count = at + 1;
         }
         self.members.truncate(count);
-        self.read.truncate(count);
+        self.records.truncate(count);
     }
 }
 
-/// Converts a member as gossip has it into a member as the agent has it. `read` caches the parsed tags.
-fn convert(read: &mut HashMap<Vec<u8>, Arc<Tags>>, member: &serf::Member) -> Member {
-    let tags = match read.get(&member.meta) {
+/// Converts a member as gossip has it into a member as the agent has it. `cache` has the parsed tags.
+fn convert(cache: &mut HashMap<Vec<u8>, Arc<Tags>>, member: &serf::Member) -> Member {
+    let tags = match cache.get(&member.meta) {
         Some(tags) => Arc::clone(tags),
         None => {
             let tags = member.tags().iter().map(|(key, value)| (key.to_string(), value.to_string())).collect();
-            Arc::clone(read.entry(member.meta.clone()).or_insert_with(|| Arc::new(tags)))
+            Arc::clone(cache.entry(member.meta.clone()).or_insert_with(|| Arc::new(tags)))
         }
     };
     Member {

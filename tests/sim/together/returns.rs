@@ -22,8 +22,9 @@ const RETURN_TIMEOUT: Duration = Duration::from_secs(150);
 impl Cluster {
     /// Performs `Action::Seek`. A server with another key refuses the join.
     pub(super) fn seek(&mut self, at: usize, target: String) {
-        let server = self.world.dns.get(NAME).copied().filter(|server| self.agents[*server].is_running);
-        let server = server.filter(|server| socket(&target, GOSSIP_PORT) == Some(address(*server)));
+        let is_target =
+            |server: &usize| self.agents[*server].is_running && socket(&target, GOSSIP_PORT) == Some(address(*server));
+        let server = self.world.dns.get(NAME).copied().filter(is_target);
         let key = |at: usize| primary(&self.agents[at].disk.ring);
         let missing = self.agents[at].reconciler.sightings().missing();
         if self.regression == Some(Regression::ForgetsLeft) && missing.iter().all(|member| member.left) {
@@ -49,8 +50,8 @@ impl Cluster {
         loop {
             self.pass(Duration::from_secs(5));
             let mut running = self.agents.iter().filter(|agent| agent.is_running);
-            let missing =
-                running.find_map(|agent| Some(format!("{:?}", agent.reconciler.sightings().missing().first()?)));
+            let first_missing = running.find_map(|agent| agent.reconciler.sightings().missing().first());
+            let missing = first_missing.map(|member| format!("{member:?}"));
             match self.first_error().or(missing) {
                 None => return Ok(()),
                 Some(error) if self.world.now >= limit => return Err(error),
@@ -90,7 +91,7 @@ fn story(seed: u64, regression: Option<Regression>) -> Result<(), String> {
         let rng = &mut cluster.rng;
         // In three of four cases the server is away.
         let node = [server, server, server, HOME[rng.below(2)]][rng.below(4)];
-        let [rotates, home_reboots, moves] = [3, 4, 2].map(|odds| node == server && rng.below(odds) == 0);
+        let [rotates, home_reboots, moves] = [3, 4, 2].map(|one_in| node == server && rng.below(one_in) == 0);
         let is_orderly = rng.below(3) > 0;
         let minutes = [0, 1, 10][rng.below(3)];
         let absence = Absence { node, is_orderly, minutes, rotates, home_reboots, moves };

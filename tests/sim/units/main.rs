@@ -19,6 +19,7 @@ fn every_lifetime_keeps_the_invariants() {
     run_many("lifetimes", 1, simulate_seed);
 }
 
+/// A state machine that is resumed during a lifetime must behave like one that was never interrupted.
 #[test]
 fn a_renewed_machine_goes_on_as_if_nothing_had_been() {
     run_many("renewed lifetimes", 20, |seed| {
@@ -27,6 +28,7 @@ fn a_renewed_machine_goes_on_as_if_nothing_had_been() {
     });
 }
 
+/// Random events, in any order and at any time, must not break the state machine.
 #[test]
 fn no_event_at_no_time_breaks_the_machine() {
     run_many("soups", 10, |seed| {

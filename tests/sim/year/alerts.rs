@@ -80,12 +80,17 @@ impl World {
 
     /// Performs an action of the machine `at`. Returns the event that results, and the machine that gets it.
     fn perform(&mut self, at: usize, action: Action) -> Option<(usize, Event)> {
-        let outcome = if self.is_online(at) { Outcome::Delivered } else { Outcome::Failed("no route".to_owned()) };
-        let outcome = self.machines[at].script.outcome.clone().unwrap_or(outcome);
+        let outcome = match &self.machines[at].script.outcome {
+            Some(scripted) => scripted.clone(),
+            None if self.is_online(at) => Outcome::Delivered,
+            None => Outcome::Failed("no route".to_owned()),
+        };
         self.inbox.messages += usize::from(matches!(action, Action::Send(..)));
 
         let mut receiver = |name: &str| {
-            Some(index(name)).filter(|to| self.reaches(at, *to) && self.rng.below(100) >= self.loss_percent)
+            let to = index(name);
+            let arrives = self.reaches(at, to) && self.rng.below(100) >= self.loss_percent;
+            arrives.then_some(to)
         };
         match action {
             Action::Send(name, message) => {

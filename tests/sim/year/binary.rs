@@ -127,12 +127,17 @@ impl World {
         let machine = &self.machines[at];
         let role = self.role(at);
         let last = machine.disk.k3s.last;
-        let named = machine.system().active.values.build;
+        let active_build = machine.system().active.values.build;
 
         move |merged| {
-            let build = Some(Build::named_in(merged)).filter(|it| *it != named && it.patch.is_multiple_of(2));
-            match build.zip(role).map(|(build, role)| build.judge(role, last, None)) {
-                Some(Err(Objection::Refused(it) | Objection::NeedsRestore(it))) => Err(it.message.into()),
+            let build = Build::named_in(merged);
+            let Some(role) = role else { return Ok(()) };
+            if build == active_build || !build.patch.is_multiple_of(2) {
+                return Ok(());
+            }
+
+            match build.judge(role, last, None) {
+                Err(Objection::Refused(it) | Objection::NeedsRestore(it)) => Err(it.message.into()),
                 _ => Ok(()),
             }
         }
@@ -229,7 +234,7 @@ impl World {
 
     /// The part of an action that can fail.
     fn permit_for_binary(&mut self, at: usize, action: Action) -> Result<(), Fault> {
-        let needs = |is_there: bool| is_there.then_some(()).ok_or_else(|| Fault::Unavailable("no answer".to_owned()));
+        let needs = |is_there: bool| if is_there { Ok(()) } else { Err(Fault::Unavailable("no answer".to_owned())) };
         let judge = |binary| {
             self.judge_build(at, Build::of(binary)).map_err(|objection| match objection {
                 Objection::ServersFirst(text) => Fault::Unavailable(text),

@@ -29,7 +29,7 @@ use crate::world::{Timer, World};
 use base::Time;
 
 impl World {
-    /// The boot loader.
+    /// The boot loader: starts the newest image that has a try left. The fallback is added if there is none.
     pub fn boot(&mut self, at: usize) {
         let disk = &mut self.machines[at].disk;
         if disk.entries.iter().all(|entry| entry.tries_left == Some(0)) {
@@ -124,9 +124,8 @@ impl World {
         machine.disk.boots.start(&machine.system().boot(self.now), base::UnixTime::from_secs(self.now), "");
         self.audit.machines[at].agent_started(machine.system().booted);
 
-        let alerts = machine.system().active.alerts;
         let channel = machine.system().active.channel.clone();
-        let alerts = machine.script.settings.unwrap_or(alerts);
+        let alerts = machine.script.settings.unwrap_or(machine.system().active.alerts);
         let uptime = Time::from_secs(self.now - machine.system().booted);
         machine.agent = Some(Agent {
             alerts: Alerts::new(uptime, NAMES[at].to_owned(), alerts, machine.disk.journal.clone()),

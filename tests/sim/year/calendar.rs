@@ -21,6 +21,8 @@ pub const WINDOW_SECS: u64 = 4 * HOUR;
 /// The window in the node.yaml of one machine, and by how much it follows that of cluster.yaml.
 pub const LATE_WINDOW: &str = "0 15 * * 0";
 const LATE_WINDOW_DELAY_SECS: u64 = 12 * HOUR;
+/// The periods of a year.
+const WEEKS: u64 = 53;
 /// The number of periods at the end that have no new fault: two with a good release, and one with a broken one.
 const CALM_PERIODS: u64 = 3;
 /// After the calendar's end, one more good release gets this many periods to reach every machine.
@@ -164,14 +166,14 @@ impl Calendar {
     /// Weekly releases and faults, and monthly edits. With three servers a disk dies. In a large cluster that is a
     /// server's disk in half of the years.
     pub fn year(seed: u64, shape: Shape) -> Calendar {
-        let mut calendar = Calendar::weekly(seed, shape).with_releases(53);
+        let mut calendar = Calendar::weekly(seed, shape).with_releases(WEEKS);
         calendar.latecomer = (calendar.size >= 3).then(|| (calendar.servers[0] + 1) % calendar.size);
         // One machine misses the owner's last edits and three releases, and returns weeks later.
         let absent = Outage::Power(1 << calendar.rng.below(calendar.size));
         calendar.add_outage(START + 2 * HOUR, 20 * DAY, absent);
         calendar.incidents.extend([3, 5].map(|hours| (START + hours * HOUR, Incident::Edit(Edit::Option))));
-        for period in 1..53 - CALM_PERIODS {
-            let times = [calendar.in_window(period), START + period * 7 * DAY + calendar.below(7 * DAY)];
+        for period in 1..WEEKS - CALM_PERIODS {
+            let times = [calendar.random_window_time(period), START + period * 7 * DAY + calendar.below(7 * DAY)];
             times.into_iter().for_each(|time| calendar.add_random_outage(time, 2 * DAY));
 
             let time = START + period * 7 * DAY + calendar.below(7 * DAY);
@@ -193,13 +195,13 @@ impl Calendar {
             let time = calendar.next_calm(START + month * 30 * DAY);
             calendar.add_blocked_port(time);
 
-            let time = calendar.in_window(month * 5 - 2);
+            let time = calendar.random_window_time(month * 5 - 2);
             calendar.add_edit(time, &WRONG_EDITS);
             calendar.add_edit(time + 2 * DAY, &GOOD_EDITS);
         }
         if calendar.size >= 3 && calendar.servers.len() < calendar.size {
             let sleeper = (calendar.servers[0] + calendar.size - 1) % calendar.size;
-            calendar.add_sleeper(sleeper, 53 - CALM_PERIODS..53 + LAST_PERIODS);
+            calendar.add_sleeper(sleeper, WEEKS - CALM_PERIODS..WEEKS + LAST_PERIODS);
         }
 
         let muted = calendar.next_calm(START + 40 * DAY);
@@ -214,20 +216,20 @@ impl Calendar {
         calendar.is_storm = true;
         for period in 1..13 - CALM_PERIODS {
             for _ in 0..calendar.below(5) {
-                let time = calendar.in_window(period);
+                let time = calendar.random_window_time(period);
                 calendar.add_random_outage(time, 3 * HOUR);
             }
-            let time = calendar.in_window(period);
+            let time = calendar.random_window_time(period);
             calendar.add_edit(time, if period % 2 == 0 { &WRONG_EDITS } else { &GOOD_EDITS });
 
-            let time = calendar.in_window(period);
+            let time = calendar.random_window_time(period);
             calendar.add_random_defects(time, 90 * MINUTE);
         }
 
         calendar.add_blocked_port(START + 70 * MINUTE);
         calendar.add_full_disk(START + HOUR..START + 90 * HOUR, START + 150 * MINUTE..START + 89 * HOUR);
         if shape == LARGE {
-            let time = calendar.in_window(6);
+            let time = calendar.random_window_time(6);
             let victim = calendar.agent();
             calendar.incidents.push((time, Incident::DiskDies(victim)));
         }
@@ -300,7 +302,7 @@ impl Calendar {
     }
 
     /// A time at which the rollout of this period probably runs.
-    fn in_window(&mut self, period: u64) -> u64 {
+    fn random_window_time(&mut self, period: u64) -> u64 {
         START + period * self.period_secs + self.window_offset + self.below(90 * MINUTE)
     }
 
@@ -328,14 +330,20 @@ impl Calendar {
 
         let at = self.rng.below(self.size);
         if self.below(8) == 0 {
-            return (0..5).for_each(|crash| self.add_outage(time + crash * 20 * MINUTE, 1, Outage::Power(1 << at)));
+            for crash in 0..5 {
+                self.add_outage(time + crash * 20 * MINUTE, 1, Outage::Power(1 << at));
+            }
+            return;
         }
 
         // The service of every machine needs a NAS, which is off for a while.
         if self.below(8) == 0 {
             let secs = 1 + self.below(HOUR);
-            let start = if self.is_storm { time } else { self.in_window((time - START) / self.period_secs) };
-            return (0..self.size).for_each(|at| self.add_defect(start..start + secs, at, CrashingService));
+            let start = if self.is_storm { time } else { self.random_window_time((time - START) / self.period_secs) };
+            for at in 0..self.size {
+                self.add_defect(start..start + secs, at, CrashingService);
+            }
+            return;
         }
 
         let limit = [15 * MINUTE, max_secs, max_secs][self.rng.below(3)];

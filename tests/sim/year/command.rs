@@ -34,7 +34,8 @@ impl World {
         let end = self.now + secs;
         let interval = self.calendar.period_secs.min(DAY);
         while self.now < end {
-            let to_next = interval - (self.now - START + interval - READING_OFFSET_SECS) % interval;
+            let since_reading = (self.now - START + interval - READING_OFFSET_SECS) % interval;
+            let to_next = interval - since_reading;
             self.pass(to_next.min(end - self.now));
             self.follow_advice();
         }
@@ -43,8 +44,8 @@ impl World {
     /// Types the command of each new line, unless its fault is over. The owner skips an upgrade command unless the next
     /// hours are quiet, and so waits for a reminder.
     pub fn follow_advice(&mut self) {
-        let read = std::mem::replace(&mut self.inbox.read, self.inbox.told.len());
-        let items = Vec::from_iter(self.inbox.told[read..].iter().map(|told| told.item.clone()));
+        let items = Vec::from_iter(self.inbox.told[self.inbox.read..].iter().map(|told| told.item.clone()));
+        self.inbox.read = self.inbox.told.len();
 
         for (position, item) in items.iter().enumerate() {
             let is_last = items[position + 1..].iter().all(|later| later.subject != item.subject);

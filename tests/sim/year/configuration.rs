@@ -171,10 +171,14 @@ impl World {
         };
         let (disk, system, agent) = self.machines[at].parts();
         let view = agent.follower.view(&facts, &disk.history, &system.config);
-        agent.answer.take_if(|_| view != system.config_view);
+        if view != system.config_view {
+            agent.answer = None;
+        }
         let news = (view.pending != system.config_view.pending).then(|| format!("has pending: {:?}", view.pending));
         system.config_view = view;
-        news.into_iter().for_each(|text| self.log(NAMES[at], text));
+        if let Some(text) = news {
+            self.log(NAMES[at], text);
+        }
 
         self.set(at, Timer::Follower, Some(booted + until.secs()));
         self.activate_config(at);
@@ -184,14 +188,16 @@ impl World {
     /// Returns whether the agent has ended after storing only the history.
     fn tear_write(&mut self, at: usize, history: &History, state: State) -> bool {
         let machine = &mut self.machines[at];
-        let Some((tear, writes)) = machine.script.tear.take_if(|_| machine.disk.history != *history) else {
+        let Some((tear, writes)) = machine.script.tear else { return false };
+        if machine.disk.history == *history {
             return false;
-        };
+        }
         if writes > 0 {
             machine.script.tear = Some((tear, writes - 1));
             return false;
         }
 
+        machine.script.tear = None;
         machine.running().1.config = state;
         self.log(NAMES[at], format_args!("stores only its history: {tear:?}"));
         match tear {
@@ -217,7 +223,9 @@ impl World {
 
         let uptime = self.uptime(from);
         let agent = self.machines[from].parts().2;
-        agent.named[to].take_if(|_| report.is_none());
+        if report.is_none() {
+            agent.named[to] = None;
+        }
         agent.follower.polled(Time::from_secs(uptime), NAMES[to], report);
     }
 

@@ -15,7 +15,9 @@ impl World {
     /// Spoils the data of the owner's service. The owner restores it only after the next two windows.
     pub fn spoil_data(&mut self, at: usize) {
         let (disk, system) = self.machines[at].running();
-        if disk.spoilt_by.replace(system.version.clone()).is_none() {
+        let was_intact = disk.spoilt_by.is_none();
+        disk.spoilt_by = Some(system.version.clone());
+        if was_intact {
             self.calendar.schedule(self.now + self.calendar.period_secs * 5 / 2, Incident::Restored(at));
         }
     }

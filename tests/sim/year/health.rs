@@ -61,7 +61,9 @@ impl World {
         all.extend(self.units(at).iter().filter_map(|it| unit::finding(it, UnixTime::from_secs(now))));
         all.extend(disk.certificates.findings(UnixTime::from_secs(now), disk.renewal.is_some()));
         all.extend(self.connection(at).findings());
-        all.extend(self.role(at).and_then(|_| self.condition(at).finding()));
+        if self.role(at).is_some() {
+            all.extend(self.condition(at).finding());
+        }
         all.extend(system.binary.problem.clone());
         all.extend(disk.soak.as_ref().and_then(|soak| soak.finding(&system.version, None, UnixTime::from_secs(now))));
         all.extend(disk.harm.as_ref().and_then(Harm::finding));
@@ -72,8 +74,9 @@ impl World {
 
     /// The findings that can fail [`Check::NoErrorBut`]. The whole list would be too slow for each poll of a trial.
     fn errors(&self, at: usize) -> Findings {
-        let left_out = self.shows(at, Flaw::DroppedUnits);
-        let left_out = left_out.then(|| Finding::error(Kind::Config, "units.d", "units.d is left out", "correct it"));
+        let drops_units = self.shows(at, Flaw::DroppedUnits);
+        let left_out =
+            drops_units.then(|| Finding::error(Kind::Config, "units.d", "units.d is left out", "correct it"));
         self.file_systems(at).iter().flat_map(FileSystem::findings).chain(left_out).collect()
     }
 

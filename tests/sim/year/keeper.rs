@@ -20,8 +20,9 @@ impl World {
     /// The agent's task for upgrades. It polls each minute; here it skips the polls that would find nothing to do.
     pub fn follow_channel(&mut self, at: usize) {
         if self.machines[at].disk.has_untold_rollback {
-            // The machine itself always answers. So with one answer, no other machine has heard of the rollback.
-            self.machines[at].disk.has_untold_rollback = self.share_with_all(at).len() == 1;
+            // The machine itself always answers.
+            let has_told_another = self.share_with_all(at).len() != 1;
+            self.machines[at].disk.has_untold_rollback = !has_told_another;
         }
         self.end_needless_soak(at);
         self.gather_evidence(at);
@@ -99,7 +100,7 @@ impl World {
         }
 
         let now = self.clock(at);
-        let is_online = self.reads_channel(at);
+        let reads_channel = self.reads_channel(at);
         let version =
             self.machines[at].script.offered.as_ref().or(self.releases.keys().next_back()).expect("a release").clone();
         let listing = |name: &str| Listing {
@@ -107,12 +108,12 @@ impl World {
             file: name.into(),
         };
         let disk = &mut self.machines[at].disk;
-        let index = if is_online {
+        let listings = if reads_channel {
             Ok(ARCHITECTURES.map(listing).to_vec())
         } else {
             Err(PollError::Unavailable("no route".to_owned()))
         };
-        let wanted = index.and_then(|index| disk.scheduler.wanted(index, &disk.ledger));
+        let wanted = listings.and_then(|listings| disk.scheduler.wanted(listings, &disk.ledger));
         disk.scheduler.polled(now, &disk.ledger, wanted.map(|all| all.into_iter().map(|it| it.claim).collect()));
     }
 

@@ -38,7 +38,7 @@ impl Surroundings for Reach<'_> {
         let down = self.world.servers().filter(|server| !self.world.serves(*server, self.at));
         let servers_down = down.map(|server| NAMES[server].to_owned()).collect();
         let cluster = Cluster { lock: self.world.renewal_lock.clone(), servers_down };
-        self.world.is_ready(self.at).then_some(cluster).ok_or_else(|| "no answer".into())
+        if self.world.is_ready(self.at) { Ok(cluster) } else { Err("no answer".into()) }
     }
 
     fn take_lease(&mut self, is_overdue: bool) -> base::Result<()> {
@@ -66,8 +66,12 @@ impl World {
         self.calendar.servers.iter().copied()
     }
 
+    /// `None` in a cluster without servers, where no machine runs k3s.
     pub fn role(&self, at: usize) -> Option<Role> {
-        self.servers().next().map(|_| if self.machines[at].is_server { Role::Server } else { Role::Agent })
+        if self.calendar.servers.is_empty() {
+            return None;
+        }
+        Some(if self.machines[at].is_server { Role::Server } else { Role::Agent })
     }
 
     pub fn build(&self, at: usize) -> Build {

@@ -31,7 +31,11 @@ impl Members for Reach<'_> {
     }
 
     fn ask(&mut self, member: &str, request: &Request) -> Option<Answer> {
-        let to = Some(index(member)).filter(|to| self.world.reaches(self.at, *to))?;
+        let to = index(member);
+        if !self.world.reaches(self.at, to) {
+            return None;
+        }
+
         let uptime = Time::from_secs(self.world.uptime(to));
         let is_k3s_down = !self.world.is_k3s_up(to);
 

@@ -97,6 +97,7 @@ impl World {
     }
 
     pub fn edit_on(&mut self, at: usize, edit: Edit) {
+        // Each published version adds the next letter as a key, and that key signs the following version.
         let signer = FIRST_KEY + self.edits.len() as u8;
         let keys = if edit == Edit::Unconfirmed { [signer - 1, signer] } else { [signer, signer + 1] };
         let (values, is_wrong) = self.edited(edit);
@@ -130,7 +131,7 @@ impl World {
         let serial = self.edits.len() as u8 + 1;
         let ports = vec![22, 8000 + u64::from(serial)];
         let option = i64::from(serial);
-        let build = |minors: u8, is_broken| Build { minor: old.build.minor + minors, patch: serial, is_broken };
+        let build = |minor_step: u8, is_broken| Build { minor: old.build.minor + minor_step, patch: serial, is_broken };
         let is_current = self.servers().all(|at| self.machines[at].disk.k3s.last.minor == old.build.minor);
 
         match edit {

@@ -63,9 +63,9 @@ impl World {
         };
         report.judge(&findings, is_unproven.then(|| "it has run no pods".to_owned()));
         report.running(&system.version, Some(system.status.clone()));
-        disk.soak
-            .iter()
-            .for_each(|soak| report.add_soak(soak, &system.version, system.active.soak, UnixTime::from_secs(self.now)));
+        if let Some(soak) = &disk.soak {
+            report.add_soak(soak, &system.version, system.active.soak, UnixTime::from_secs(self.now));
+        }
         if let Some(baseline) = disk.baseline.as_ref().filter(|it| it.version == system.version.to_string()) {
             report.add_tested_units(baseline, &units, &findings);
         }
@@ -95,13 +95,13 @@ impl World {
     }
 
     /// The coordinator and the version of a machine's last install.
-    fn install(&mut self, at: usize) -> (usize, Version) {
+    fn last_install(&mut self, at: usize) -> (usize, Version) {
         let (run, version) = self.machines[at].parts().2.install.as_ref().expect("an install");
         (index(coordinator(run)), version.clone())
     }
 
     pub fn installed(&mut self, at: usize) {
-        let (source, version) = self.install(at);
+        let (source, version) = self.last_install(at);
         if !self.reaches(at, source) {
             if matches!(self.machines[at].system().status, UpgradeStatus::Pending(_)) {
                 self.after(at, Timer::Abandon, 600..601);
@@ -147,14 +147,15 @@ impl World {
             return self.refuse(at, cause);
         }
 
-        let (_, version) = self.install(at);
+        let (_, version) = self.last_install(at);
         self.audit_window(at);
         self.reboot(at, Cause::Upgrade);
         self.machines[at].is_restarting = self.flaw_of(at, &version).is_none();
     }
 
     fn refuse(&mut self, at: usize, cause: &str) {
-        if self.install(at).0 == at {
+        let (source, _) = self.last_install(at);
+        if source == at {
             self.discard_image(at);
             return self.end_turn(at, Err(cause.into()));
         }

@@ -8,16 +8,19 @@ use clusteros_init::upkeep::upgrade::Version;
 
 #[derive(Default)]
 pub struct Script {
-    /// These replace its findings, its section `alerts`, the result of its requests, and the release of its channel.
+    /// Replaces its findings.
     pub health: Option<Health>,
+    /// Replaces its section `alerts`.
     pub settings: Option<Settings>,
+    /// Replaces the result of its posts and heartbeats.
     pub outcome: Option<Outcome>,
+    /// Replaces the release of its channel.
     pub offered: Option<Version>,
     /// Whether its posts never end.
     pub hangs: bool,
     pub is_removed: bool,
     pub is_ephemeral: bool,
-    /// Whether it is of a version without alerts, unless it `is_slow`.
+    /// Whether it ignores the polls of alerts: because it `is_slow`, or else as a version without alerts.
     pub ignores_polls: bool,
     pub is_slow: bool,
     /// Whether it is of a version that answers no request at all.

@@ -23,13 +23,17 @@ impl World {
         }
 
         let own = disk.soak.as_ref().filter(|soak| soak.version == system.version && disk.fallback.is_none());
-        let step = match own.map(|soak| &soak.stage) {
-            Some(Stage::Installed | Stage::Running { .. }) => World::watch_image,
-            Some(Stage::Failed { .. }) => World::leave_image,
+        let has_failed = match own.map(|soak| &soak.stage) {
+            Some(Stage::Installed | Stage::Running { .. }) => false,
+            Some(Stage::Failed { .. }) => true,
             Some(Stage::Passed) | None => return self.watch_harm(at),
         };
         self.after(at, Timer::Soak, PAUSE_SECS..PAUSE_SECS + 1);
-        step(self, at);
+        if has_failed {
+            self.leave_image(at);
+        } else {
+            self.watch_image(at);
+        }
     }
 
     fn watch_image(&mut self, at: usize) {
@@ -100,8 +104,10 @@ impl World {
 
         let members = self.member_states(at, NAMES[at]);
         let (disk, _, agent) = self.machines[at].parts();
-        agent.is_first = !Survey { own: NAMES[at], members: &members, can_drain: false }.has_soaked_for(NAMES[at]);
-        if !agent.is_first {
+        let survey = Survey { own: NAMES[at], members: &members, can_drain: false };
+        let is_needless = survey.has_soaked_for(NAMES[at]);
+        agent.is_first = !is_needless;
+        if is_needless {
             disk.soak.as_mut().expect("a soak").stage = Stage::Passed;
         }
     }

@@ -174,7 +174,9 @@ impl World {
                 self.now = self.now.max(due);
                 if let Some(slot) = timers.iter().position(|time| *time == due) {
                     self.timers.as_flattened_mut()[slot] = NEVER;
-                    HANDLERS[slot % HANDLERS.len()](self, slot / HANDLERS.len());
+                    let machine = slot / HANDLERS.len();
+                    let handler = HANDLERS[slot % HANDLERS.len()];
+                    handler(self, machine);
                 }
             }
             if self.events.len() > events || self.now >= self.audit.due {
@@ -302,7 +304,10 @@ impl World {
             Outage::Partition { machines, .. } => includes(*machines, a) != includes(*machines, b),
             Outage::Power(_) | Outage::Internet => false,
         };
-        a == b || !self.outages.iter().any(separates) && !self.shows(a, Flaw::Mesh) && !self.shows(b, Flaw::Mesh)
+        if a == b {
+            return true;
+        }
+        !self.outages.iter().any(separates) && !self.shows(a, Flaw::Mesh) && !self.shows(b, Flaw::Mesh)
     }
 
     /// Whether a machine reaches the channel and the service for alerts.

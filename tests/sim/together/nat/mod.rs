@@ -53,19 +53,21 @@ fn a_cluster_without_nat_only_pings_now_and_then() {
 #[test]
 fn a_blocked_tunnel_is_forwarded_within_half_a_minute() {
     // The columns: the number of nodes, the sender of the blocked direction (`None` for both), and the limit.
-    for (count, way, limit_ms) in [(3, None, 20_000), (3, Some(0), 25_000), (3, Some(1), 25_000), (30, None, 30_000)] {
+    for (count, blocked_sender, limit_ms) in
+        [(3, None, 20_000), (3, Some(0), 25_000), (3, Some(1), 25_000), (30, None, 30_000)]
+    {
         let mut sites = Sites::new(SCENE_SEED);
         let nodes: Vec<usize> = (0..count).map(|number| sites.server(10 + number)).collect();
         sites.run(22_000);
 
-        match way {
+        match blocked_sender {
             None => sites.network.blocked.push([nodes[0], nodes[1]]),
             Some(from) => sites.network.blocked_one_way.push([nodes[from], nodes[1 - from]]),
         }
 
         let lost_ms = sites.lost_ms(nodes[0], nodes[1], 35_000);
-        assert!(lost_ms <= limit_ms, "{count}, {way:?}: {lost_ms} ms");
-        assert!(sites.path(nodes[0], nodes[1]).answers, "{count}, {way:?}: {lost_ms} ms");
+        assert!(lost_ms <= limit_ms, "{count}, {blocked_sender:?}: {lost_ms} ms");
+        assert!(sites.path(nodes[0], nodes[1]).answers, "{count}, {blocked_sender:?}: {lost_ms} ms");
     }
 }
 

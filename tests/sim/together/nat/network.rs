@@ -63,16 +63,17 @@ pub struct Uplink {
 }
 
 impl Uplink {
-    /// Queues a packet, and returns its delay.
+    /// Queues a packet, and returns its delay; `None` if it is dropped.
     pub fn send(&mut self, now_ms: u64, bytes: usize) -> Option<u64> {
         self.offered_bytes += bytes;
         let Some(rate) = self.bytes_per_ms else { return (!self.is_down).then_some(0) };
 
         let delay_ms = (self.idle_at_ms - now_ms as f64).max(0.0) + bytes as f64 / rate;
-        (!self.is_down && delay_ms <= self.queue_ms).then(|| {
-            self.idle_at_ms = now_ms as f64 + delay_ms;
-            delay_ms as u64
-        })
+        if self.is_down || delay_ms > self.queue_ms {
+            return None;
+        }
+        self.idle_at_ms = now_ms as f64 + delay_ms;
+        Some(delay_ms as u64)
     }
 }
 
@@ -179,7 +180,10 @@ impl Network {
 
     /// The second address of a host, if `to` is in its network.
     fn card_towards(&self, from: usize, to: IpAddr) -> Option<Ipv4Addr> {
-        self.hosts[from].card.filter(|card| matches!(to, IpAddr::V4(to) if to.to_bits() >> 8 == card.to_bits() >> 8))
+        let card = self.hosts[from].card?;
+        let IpAddr::V4(to) = to else { return None };
+        let is_in_same_24 = to.octets()[..3] == card.octets()[..3];
+        is_in_same_24.then_some(card)
     }
 
     /// The key of the peer to which a host sends the packets for a mesh address.

@@ -426,10 +426,14 @@ impl Sites {
                 self.messages += 1;
                 let bytes = message.encode();
                 let from = host.mesh;
-                let receiver = self.network.send(at, to, HEADER_BYTES + bytes.len());
-                let is_ping = matches!(message, Message::Ping(_));
-                let receiver =
-                    receiver.filter(|to| self.lost_ping.take_if(|lost| is_ping && *lost == (at, *to)).is_none());
+                let mut receiver = self.network.send(at, to, HEADER_BYTES + bytes.len());
+                if let Some(to) = receiver
+                    && matches!(message, Message::Ping(_))
+                    && self.lost_ping == Some((at, to))
+                {
+                    self.lost_ping = None;
+                    receiver = None;
+                }
                 if let Some(to) = receiver
                     && matches!(message, Message::Carried(_))
                 {

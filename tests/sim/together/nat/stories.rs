@@ -27,9 +27,10 @@ fn run(seed: usize, kinds: usize, fault: Option<Fault>) -> Result<(), (Violation
     let mut sites = Sites::new(seed as u64);
     let mut rng = SplitMix64(seed as u64);
     sites.fault = fault;
-    let mut kind = || [Nat::KeepsPorts, Nat::RandomPorts][rng.below(2)];
+    let mut random_nat = || [Nat::KeepsPorts, Nat::RandomPorts][rng.below(2)];
     let servers = [sites.server(10), sites.server(11)];
-    let homes = [sites.home::<2>(1, kind())[0], sites.home::<2>(2, kind())[0], sites.home::<1>(3, kind())[0]];
+    let homes =
+        [sites.home::<2>(1, random_nat())[0], sites.home::<2>(2, random_nat())[0], sites.home::<1>(3, random_nat())[0]];
 
     let mut story = Vec::new();
     // `number` is a part of the address that an event assigns, so it differs for each event.
@@ -43,9 +44,9 @@ fn run(seed: usize, kinds: usize, fault: Option<Fault>) -> Result<(), (Violation
             0 => sites.renumber(homes[node % 3], number),
             1 => sites.restart_agent(node),
             2 => sites.reboot(node),
-            6 => sites.add_card(node, number, true),
             4 => [node, other].into_iter().for_each(|node| sites.add_card(node, number, false)),
             5 if !servers.contains(&node) => sites.move_beside(node, homes[other % 3], number),
+            6 => sites.add_card(node, number, true),
             _ => {
                 sites.power_off(node);
                 sites.run(rng.below(30_000) as u64);

@@ -31,8 +31,11 @@ impl Scenario {
         // With the regression, the node takes the file without verifying its statements.
         let skips_check = self.cluster.regression == Some(Regression::TrustsStoredStatements);
         let unverified = serde_json::from_slice::<Stored>(&bytes).ok();
-        let trusted = unverified.filter(|stored| skips_check && Stored::parse(stored.text().as_bytes()).is_ok());
-        self.cluster.agents[at].disk.stored = Some(trusted.unwrap_or_else(|| Stored::load(&bytes, &self.key(at)).0));
+        let loaded = match unverified {
+            Some(stored) if skips_check && Stored::parse(stored.text().as_bytes()).is_ok() => stored,
+            _ => Stored::load(&bytes, &self.key(at)).0,
+        };
+        self.cluster.agents[at].disk.stored = Some(loaded);
         self.boot(at);
     }
 }

@@ -31,13 +31,13 @@ impl Scenario {
         }
         self.power_off(at);
         self.within(6, MINUTE, |scenario| {
-            let keeper = scenario.keepers.iter().find(|keeper| scenario.should_forget(**keeper, at))?;
+            let keeper = scenario.keepers.iter().find(|keeper| scenario.has_failed_to_forget(**keeper, at))?;
             Some(format!("n{keeper} has not forgotten n{at}"))
         })
     }
 
     /// Whether `keeper` still counts the ephemeral node `at` as a member although it should have forgotten it.
-    fn should_forget(&self, keeper: usize, at: usize) -> bool {
+    fn has_failed_to_forget(&self, keeper: usize, at: usize) -> bool {
         let reconciler = &self.cluster.agents[keeper].reconciler;
         let node = self.id(at);
         let membership = reconciler.membership();

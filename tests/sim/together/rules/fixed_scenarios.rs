@@ -60,7 +60,9 @@ fn a_change_survives_a_crash_before_and_after_every_write() {
 
         // Every node writes the statements, gossip's keyring and the settled key, and for an expulsion also its list of
         // expelled nodes. Each write has two crash points.
-        assert!((0..).take_while(crashes).count() >= 2 * (3 + usize::from(expels)));
+        let writes = 3 + usize::from(expels);
+        let crash_points = (0..).take_while(crashes).count();
+        assert!(crash_points >= 2 * writes);
     }
 }
 
@@ -224,7 +226,7 @@ fn an_expulsion_is_void_if_its_author_was_expelled_before() {
 }
 
 #[test]
-fn a_node_that_was_expelled_in_vain_takes_no_older_key_that_it_has_missed() {
+fn a_node_whose_expulsion_is_invalid_takes_no_older_key_that_it_has_missed() {
     run_scenario(4, |scenario| {
         scenario.steal(3, true);
         scenario.partition(&[1], 1);
@@ -407,9 +409,11 @@ fn a_thief_gains_no_identity_by_passing_on_only_the_later_of_two_expulsions() {
         scenario.power_off(3);
         scenario.boot(3);
 
-        let is_old = |scenario: &Scenario| scenario.key(2) == scenario.used[0] || scenario.key(2) != scenario.key(3);
-        scenario
-            .within(3, 6 * MINUTE, |scenario| is_old(scenario).then(|| "the absent node has no new key".to_owned()))?;
+        let has_thiefs_new_key =
+            |scenario: &Scenario| scenario.key(2) != scenario.used[0] && scenario.key(2) == scenario.key(3);
+        scenario.within(3, 6 * MINUTE, |scenario| {
+            (!has_thiefs_new_key(scenario)).then(|| "the absent node has no new key".to_owned())
+        })?;
 
         let fresh = scenario.take_fresh_identity(2);
         scenario.pass(10 * SECOND)?;

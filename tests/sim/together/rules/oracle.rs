@@ -43,7 +43,7 @@ pub struct Oracle {
 }
 
 impl Oracle {
-    /// Whether these statements have a barrier after which no identity of the thief is a member.
+    /// Whether `held` has one of the thief's `cuts`, and an expulsion of each identity that this cut lists.
     pub fn has_cut(&self, held: &Held, thief: usize) -> bool {
         let is_expelled = |node: &NodeId| held.barriers.iter().any(|barrier| barrier.expels.contains(node));
         let mut cuts = held.barriers.iter().filter_map(|barrier| self.cuts.get(&(thief, barrier.digest.clone())));
@@ -206,7 +206,8 @@ impl Scenario {
         };
 
         let now = self.cluster.world.now;
-        if now.since(*self.oracle.open_since.entry(at).or_insert(now)) > REACTION_TIME {
+        let open_since = *self.oracle.open_since.entry(at).or_insert(now);
+        if now.since(open_since) > REACTION_TIME {
             return Err(Violation::of(4, format!("n{at} knows that n{other} is out, and keeps its tunnel")));
         }
         Ok(())

@@ -84,7 +84,8 @@ impl<'a> RandomScenario<'a> {
     /// Assigns the roles. A second stolen node only listens.
     fn new(scenario: &'a mut Scenario, mut rng: SplitMix64) -> RandomScenario<'a> {
         // With more than three nodes, one or two are stolen.
-        for _ in 0..if scenario.keepers.len() > 3 { 1 + rng.below(2) } else { 1 } {
+        let thieves = if scenario.keepers.len() > 3 { 1 + rng.below(2) } else { 1 };
+        for _ in 0..thieves {
             scenario.steal(scenario.keepers[rng.below(scenario.keepers.len())], rng.below(2) == 0);
         }
         let mut commanders = scenario.keepers.clone();

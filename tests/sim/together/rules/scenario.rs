@@ -131,8 +131,9 @@ impl Scenario {
             self.observe()?;
         }
         for at in &self.keepers {
-            let stored = self.cluster.agents[*at].disk.stored.as_ref();
-            if let Some(stored) = stored.filter(|stored| !self.used.contains(&stored.key)) {
+            if let Some(stored) = &self.cluster.agents[*at].disk.stored
+                && !self.used.contains(&stored.key)
+            {
                 self.used.push(stored.key.clone());
             }
         }
@@ -191,7 +192,10 @@ impl Scenario {
         self.cluster.present = (0..self.cluster.agents.len()).map(|at| members.contains(&at)).collect();
         self.within(4, SETTLE_TIMEOUT, |scenario| scenario.cluster.first_error())?;
         self.within(2, MINUTE, |scenario| {
-            members.iter().find_map(|at| Some(format!("n{at} says: {}", scenario.status(*at).problems().pop()?)))
+            members.iter().find_map(|at| {
+                let problem = scenario.status(*at).problems().pop()?;
+                Some(format!("n{at} says: {problem}"))
+            })
         })?;
 
         let key = self.key(keepers[0]);

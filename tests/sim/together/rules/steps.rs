@@ -32,7 +32,11 @@ impl Scenario {
 
     /// Makes `at` rotate the key several times in quick succession.
     pub fn rotate_often(&mut self, at: usize, times: usize) -> Outcome {
-        (0..times).try_for_each(|_| self.rotate(at).and_then(|_| self.pass(5 * TURN_INTERVAL)))
+        for _ in 0..times {
+            self.rotate(at)?;
+            self.pass(5 * TURN_INTERVAL)?;
+        }
+        Ok(())
     }
 
     /// Makes `at` expel the machine `other`, by its name or by its id. Returns whether it has recorded that.
@@ -101,7 +105,8 @@ impl Scenario {
     pub fn configure_older(&mut self, at: usize) -> Outcome {
         let Some(stored) = &self.cluster.agents[at].disk.stored else { return Ok(()) };
         let held = Held::of(&stored.ledger());
-        let earlier = &self.used[..self.used.iter().position(|key| *key == stored.key).unwrap_or(0)];
+        let current = self.used.iter().position(|key| *key == stored.key).unwrap_or(0);
+        let earlier = &self.used[..current];
         let known: Vec<&Secret> = earlier.iter().filter(|key| **key == self.used[0] || held.names(key)).collect();
         let Some(key) = known.get(self.cluster.rng.below(known.len())).map(|key| (*key).clone()) else {
             return Ok(());
@@ -166,8 +171,10 @@ impl Scenario {
     pub fn take_fresh_identity(&mut self, near: usize) -> usize {
         let wanted = self.key(near);
         let stolen_keys = &self.thieves[0].stolen_keys;
-        let any = stolen_keys.values().nth(self.cluster.rng.below(stolen_keys.len())).expect("the thief has a key");
-        let key = stolen_keys.values().find(|(key, _)| *key == wanted).unwrap_or(any).0.clone();
+        let (random, _) =
+            stolen_keys.values().nth(self.cluster.rng.below(stolen_keys.len())).expect("the thief has a key");
+        let knows_wanted = stolen_keys.values().any(|(key, _)| *key == wanted);
+        let key = if knows_wanted { wanted } else { random.clone() };
         let at = self.cluster.add(&key, near, false);
         self.cluster.agents[at].ignores = self.cluster.agents[self.thieves[0].machines[0]].ignores.clone();
         self.thieves[0].machines.push(at);

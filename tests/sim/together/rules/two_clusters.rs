@@ -20,7 +20,7 @@ const SAMPLE_RUNS: usize = 3;
 const SEEK_TIME: Duration = Duration::from_secs(25);
 
 #[test]
-fn no_node_brings_anything_into_a_cluster() {
+fn a_node_that_is_invited_changes_no_other_membership_in_its_new_cluster() {
     let first = seed();
     let runs = number("MOVES_RUNS", SAMPLE_RUNS);
     let mut failed = Vec::new();

@@ -137,10 +137,12 @@ impl World {
 
         // Without a valid certificate no k3s works, so none fails a trial.
         if self.now < self.certificate_expiry(at) {
-            all.extend(
-                machine.system.as_ref().map(|_| self.k3s_option(at)).filter(|option| *option < 0).map(Bad::Option),
-            );
-            all.extend(Some(self.build(at)).filter(|build| build.is_broken).map(Bad::Binary));
+            if machine.system.is_some() && self.k3s_option(at) < 0 {
+                all.push(Bad::Option(self.k3s_option(at)));
+            }
+            if self.build(at).is_broken {
+                all.push(Bad::Binary(self.build(at)));
+            }
         }
         all
     }
@@ -307,7 +309,8 @@ impl World {
 
     /// Checks that the owner hears of an edit that has failed.
     pub(super) fn audit_stop_post(&mut self, network: &Network) {
-        let (Some(edit), changes) = (self.edits.last(), &mut self.audit.changes) else { return };
+        let Some(edit) = self.edits.last() else { return };
+        let changes = &mut self.audit.changes;
         let parts = [Bad::Option(edit.values.options[0]), Bad::Binary(edit.values.build)];
         let mut victims = parts.iter().filter_map(|bad| changes.victims.get(bad)).flatten();
 

@@ -30,8 +30,12 @@ pub struct Debt(Option<u64>);
 impl Debt {
     /// Runs the clock while `is_owed`, and resets it otherwise. Returns the seconds on it.
     pub fn age(&mut self, is_owed: bool, now: u64) -> u64 {
-        self.0 = is_owed.then(|| self.0.unwrap_or(now));
-        self.0.map_or(0, |since| now - since)
+        if !is_owed {
+            self.0 = None;
+            return 0;
+        }
+        let since = *self.0.get_or_insert(now);
+        now - since
     }
 }
 
@@ -75,7 +79,8 @@ impl Fault {
         // After a quiet round, each running machine has learnt the last message from any informed one on its side.
         if self.uninformed & network.running != 0 && network.is_quiet {
             let informed = network.running & !self.uninformed;
-            self.uninformed &= !(network.running & select(0..MACHINES, |at| network.sides[at] & informed != 0));
+            let near_informed = select(0..MACHINES, |at| network.sides[at] & informed != 0);
+            self.uninformed &= !(network.running & near_informed);
         }
 
         let excused = if truth.is_excusable { self.uninformed } else { 0 };

@@ -248,7 +248,9 @@ impl World {
         }
         if *kind == Kind::Crash {
             let mut crashes = self.audit.machines[index(node)].crashes.iter_mut();
-            return Some(crashes.rfind(|it| it.next_boot.to_string() == *key).map(|it| it.is_told = true).is_some());
+            let Some(crash) = crashes.rfind(|it| it.next_boot.to_string() == *key) else { return Some(false) };
+            crash.is_told = true;
+            return Some(true);
         }
 
         let matter = MATTERS.iter().find(|(_, known, part)| known == kind && key.contains(part))?.0;
@@ -268,8 +270,9 @@ impl World {
         };
         let is_muted = matter == Matter::FullDisk && record.muted_since.is_some_and(|it| now > it + MAX_DELAY_SECS);
         // One planned restart is no fault, but a trial with its rollback has up to four.
+        let third_last_restart = record.restarts.iter().nth_back(2);
         let keeps_restarting =
-            matter == Matter::NotReady && record.restarts.iter().nth_back(2) > Some(&(now - 30 * MINUTE));
+            matter == Matter::NotReady && third_last_restart.is_some_and(|time| *time > now - 30 * MINUTE);
         let fault = if is_shared { &mut self.audit.servers } else { &mut record.faults[matter as usize] };
         let is_true = match news {
             News::Fault => fault.present.is_since(recently),

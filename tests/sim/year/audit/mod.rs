@@ -194,7 +194,12 @@ impl World {
 
         let good = self.releases.keys().next_back().cloned();
         let lacking = |world: &World| Vec::from_iter(world.living().filter(|at| world.machines[*at].image != good));
-        while let before @ [_, ..] = &lacking(self)[..] {
+        loop {
+            let before = lacking(self);
+            if before.is_empty() {
+                break;
+            }
+
             // One command may upgrade all machines, so one post may stand for several.
             let command = before.iter().find_map(|at| self.advised_command(*at));
             self.type_command(&command.unwrap_or_else(|| panic!("{before:?} lack a release, without a post")));

@@ -120,7 +120,9 @@ impl World {
 
         match (item.news, &item.subject.kind, &Vec::from_iter(item.subject.key.split(' '))[..]) {
             (News::Event, Kind::Rollback, [failed, _]) => {
-                upgrades.rollbacks.get_mut(&(at, version(failed))).map(|rollback| rollback.is_told = true).is_some()
+                let Some(rollback) = upgrades.rollbacks.get_mut(&(at, version(failed))) else { return false };
+                rollback.is_told = true;
+                true
             }
             (News::Event, Kind::Upgrade, ["done", name]) => {
                 upgrades.done.insert(version(name));
@@ -140,9 +142,11 @@ impl World {
                     // The rollout goes on only in its next window.
                     News::Reminder => upgrades.blockage.is_told || records[at].away.is_since(now - HOUR),
                     // Without its channel a keeper can neither post a blockage nor end it.
-                    _ if records[at].offline.is_since(now - MAX_DELAY_SECS) => {
-                        self.releases.values().nth_back(1).is_some_and(|it| upgrades.blockage.present.is_since(it.1))
-                    }
+                    _ if records[at].offline.is_since(now - MAX_DELAY_SECS) => self
+                        .releases
+                        .values()
+                        .nth_back(1)
+                        .is_some_and(|(_, published)| upgrades.blockage.present.is_since(*published)),
                     _ => upgrades.blockage.present.is_since(now - 30 * MINUTE),
                 }
             }

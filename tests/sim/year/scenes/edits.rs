@@ -94,9 +94,10 @@ fn a_server_that_dies_during_the_drain_of_another_postpones_the_switch() {
     world.suffer(Incident::Edit(Edit::Patch));
     world.pass_until(|world| draining(world).is_some());
 
-    world.cut_power(if draining(&world) == Some(0) { 2 } else { 1 });
+    let other_server = usize::from(draining(&world) == Some(0));
+    world.cut_power(1 << other_server);
     world.pass(HOUR);
-    assert_eq!(world.followers(), [0; 0]);
+    assert_eq!(world.followers(), Vec::<usize>::new());
 
     world.end_outages();
     world.pass(HOUR);
@@ -117,7 +118,7 @@ fn a_power_cut_of_the_server_stops_no_good_option_on_an_agent() {
 }
 
 #[test]
-fn a_machine_that_was_off_rolls_back_what_costs_it_its_k3s() {
+fn a_machine_that_was_off_rolls_back_an_option_that_breaks_its_k3s() {
     let mut world = cluster((2, 1));
     world.cut_power(2);
     world.edit(Edit::WrongAgentOption);

@@ -69,7 +69,7 @@ fn a_broken_release_is_barred_after_a_second_try_on_the_same_machine() {
 }
 
 #[test]
-fn an_outage_of_a_nas_delays_a_good_release_and_a_second_one_leaves_a_command() {
+fn one_outage_of_a_nas_delays_a_good_release_and_after_two_it_needs_the_owners_command() {
     for outages in [1, 2] {
         let mut world = cluster((3, 1));
         world.suffer(Incident::Release(Quality::Good));
@@ -311,7 +311,7 @@ fn a_rollout_has_its_result_after_a_power_cut_of_days() {
         world.pass(2 * DAY);
         world.end_outages();
         world.pass(4 * HOUR);
-        assert_eq!([&Kind::Upgrade, &Kind::Rollback].map(|it| world.notices(it).len()).iter().sum::<usize>(), 1);
+        assert_eq!(world.notices(&Kind::Upgrade).len() + world.notices(&Kind::Rollback).len(), 1);
         assert_eq!(world.notices(&kind).len(), 1, "{quality:?}");
     }
 }
@@ -401,7 +401,9 @@ fn a_failed_trial_boot_waits_for_a_missing_server_but_not_for_ever() {
 fn what_keeps_an_upgrade_from_happening_is_reported() {
     for notice in ["available", "channel", "clock"] {
         let mut calendar = Calendar::hurried(0, (1, 1));
-        calendar.window.take_if(|_| notice == "available");
+        if notice == "available" {
+            calendar.window = None;
+        }
         let mut world = World::settled(calendar);
         world.audit.skips_alerts = true;
         world.machines[0].flaw = (notice == "channel").then_some(Flaw::Channel);

@@ -51,6 +51,7 @@ impl World {
     fn offer_stolen(&mut self, chains: &[Chain]) {
         let base = &chains[self.rng.below(chains.len())];
         let removed = self.serials().into_iter().min().expect("a machine") - 1;
+        // Below `removed` this is a removed key. The one further value leaves the chain as it is.
         let key = self.rng.below(removed + 1);
         let chain = if key < removed { forge(base, FIRST_KEY + key as u8) } else { base.clone() };
 
@@ -82,6 +83,7 @@ fn no_machine_takes_a_stolen_or_an_older_version_and_all_end_with_the_last() {
                 world.disturb();
                 world.offer_stolen(&chains);
                 world.pass(secs);
+                // Each machine has one of the owner's chains, and none older than before.
                 assert!((0..THIEF).all(|at| chains[before[at] - 1..].contains(&world.chain(at))));
             }
         }

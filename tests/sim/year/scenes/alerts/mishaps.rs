@@ -5,7 +5,7 @@ use super::{Finding, Kind, MINUTE, News, Outcome, Presence, SETTINGS, Settings, 
 const NO_URLS: Settings = Settings { has_url: false, has_heartbeat: false, ..SETTINGS };
 
 #[test]
-fn a_kind_of_a_later_version_keeps_its_name_and_a_failing_disk_does_not_wait() {
+fn an_unknown_kind_of_finding_keeps_its_name_and_a_failing_disk_is_posted_at_once() {
     let mut house = World::house(3, 0);
     let later = serde_json::from_str(r#"{"kind": "fan", "key": "", "text": "it stands"}"#).unwrap();
     house.health(1).findings = vec![later, Finding::warning(Kind::Smart, "sda", "it fails", "")];
@@ -188,7 +188,7 @@ fn a_node_that_has_died_after_a_reboot_hides_no_flapping_of_another() {
 }
 
 #[test]
-fn a_reboot_costs_a_few_writes_and_rest_none() {
+fn a_reboot_and_an_idle_day_cost_at_most_five_writes_of_each_journal() {
     let mut house = World::house(3, 0);
     house.inbox.writes.fill(0);
     house.off(2, Presence::Left);

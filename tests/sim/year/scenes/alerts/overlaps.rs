@@ -5,7 +5,7 @@ use super::{Finding, Health, Kind, MINUTE, News, Presence, World, full_disk};
 /// The limit of the findings in one answer.
 const MAX_FINDINGS: usize = 200;
 
-fn with(findings: impl IntoIterator<Item = Finding>) -> Health {
+fn health_with(findings: impl IntoIterator<Item = Finding>) -> Health {
     Health::new(&findings.into_iter().collect(), Some(Vec::new()))
 }
 
@@ -18,7 +18,7 @@ fn each_silence_of_a_node_with_a_lasting_error_is_told() {
     let mut house = World::house(4, 0);
     // With a URL it would be the sender after its first silence, and the takeover would repeat the second post.
     house.configure(2, super::Settings { has_url: false, ..super::SETTINGS });
-    *house.health(2) = with([not_ready()]);
+    *house.health(2) = health_with([not_ready()]);
     house.play(10 * MINUTE);
     house.news();
 
@@ -30,10 +30,10 @@ fn each_silence_of_a_node_with_a_lasting_error_is_told() {
 }
 
 #[test]
-fn an_agent_recovers_neither_by_losing_its_servers_nor_keeps_their_fault_open() {
+fn an_agents_fault_outlasts_the_loss_of_its_servers_and_theirs_ends_without_the_agent() {
     let mut house = World::house(3, 0);
     for finding in [not_ready(), Finding { key: "servers".to_owned(), ..not_ready() }.cluster_wide()] {
-        *house.health(2) = with([finding]);
+        *house.health(2) = health_with([finding]);
         house.play(20 * MINUTE);
         assert_eq!(house.news(), [(News::Fault, Kind::K3s, 2)]);
     }
@@ -46,30 +46,30 @@ fn an_agent_recovers_neither_by_losing_its_servers_nor_keeps_their_fault_open() 
 }
 
 #[test]
-fn a_dead_node_brings_no_short_restart_and_no_old_deployment_into_its_post() {
+fn the_post_about_a_dead_node_omits_short_faults_of_another_node() {
     for seconds in (0..360).step_by(30) {
         let mut house = World::house(3, 0);
-        *house.health(1) = with([Finding::warning(Kind::Workload, "no-ready-pod", "no ready pod", "")]);
+        *house.health(1) = health_with([Finding::warning(Kind::Workload, "no-ready-pod", "no ready pod", "")]);
         house.play(3 * MINUTE);
-        *house.health(1) = with([]);
+        *house.health(1) = health_with([]);
         house.play(60 * MINUTE);
 
         house.off(2, Presence::Lost);
         house.play(seconds);
-        *house.health(1) = with([not_ready()]);
+        *house.health(1) = health_with([not_ready()]);
         house.play(2 * MINUTE);
-        *house.health(1) = with([]);
+        *house.health(1) = health_with([]);
         house.play(20 * MINUTE);
         assert_eq!(house.news(), [(News::Fault, Kind::Missing, 2)], "{seconds}");
     }
 }
 
 #[test]
-fn a_finding_that_gives_way_to_others_has_not_ended() {
+fn a_finding_that_is_crowded_out_of_a_full_answer_gets_no_recovery() {
     let mut house = World::house(2, 0);
     for count in [0, MAX_FINDINGS] {
         let units = (0..count).map(|key| Finding::warning(Kind::Unit, key.to_string(), "failed", ""));
-        *house.health(1) = with(units.chain([full_disk()]));
+        *house.health(1) = health_with(units.chain([full_disk()]));
         house.play(10 * MINUTE);
     }
     assert!(house.news().iter().all(|(news, ..)| *news == News::Fault));
@@ -78,7 +78,7 @@ fn a_finding_that_gives_way_to_others_has_not_ended() {
 #[test]
 fn an_open_fault_costs_four_datagrams_an_hour_for_each_node() {
     let mut house = World::house(3, 0);
-    *house.health(1) = with([full_disk()]);
+    *house.health(1) = health_with([full_disk()]);
     house.play(10 * MINUTE);
 
     house.inbox.messages = 0;

@@ -10,7 +10,7 @@ fn workloads(count: usize) -> Vec<Finding> {
 }
 
 #[test]
-fn a_muted_shutdown_hides_no_death() {
+fn muting_the_shutdown_of_a_node_does_not_mute_its_failure() {
     let mut house = World::house(3, 0);
     house.tell_alerts(0, Event::Message(name(0), Message::Mute("pc2/missing/shutdown".to_owned(), true)));
     for (absence, news) in [(Presence::Left, vec![]), (Presence::Lost, vec![News::Fault, News::Recovery])] {
@@ -155,7 +155,7 @@ fn a_node_without_gossip_reports_itself_unless_another_one_can() {
 }
 
 #[test]
-fn a_slow_node_is_not_called_old() {
+fn a_slow_node_is_not_reported_as_an_older_version() {
     let mut house = World::house(3, 0);
     house.configure(1, Settings { has_url: false, ..SETTINGS });
     house.machines[1].script.ignores_polls = true;

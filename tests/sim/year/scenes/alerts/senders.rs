@@ -189,12 +189,12 @@ fn failed_posts_are_retried_with_backoff_and_stop_the_heartbeat() {
     house.play(2 * MINUTE);
     house.health(1).findings.clear();
 
-    let asked = |house: &World| house.all().map(|at| house.alerts(at).status()).collect::<Vec<_>>();
+    let statuses = |house: &World| house.all().map(|at| house.alerts(at).status()).collect::<Vec<_>>();
     house.play(120 * MINUTE);
     assert!((30..=3 * 40).contains(&house.inbox.attempts.len()), "{}", house.inbox.attempts.len());
-    assert!(asked(&house).iter().all(|status| status.findings()[0].text.contains("fail: no route")));
+    assert!(statuses(&house).iter().all(|status| status.findings()[0].text.contains("fail: no route")));
     // A heartbeat would have failed like the posts.
-    assert!(asked(&house).iter().all(|status| status.heartbeat_failure.is_none()));
+    assert!(statuses(&house).iter().all(|status| status.heartbeat_failure.is_none()));
 
     house.set_outcome(&Outcome::Delivered);
     house.inbox.heartbeats.clear();
@@ -202,7 +202,7 @@ fn failed_posts_are_retried_with_backoff_and_stop_the_heartbeat() {
     assert_eq!((house.news(), house.inbox.heartbeats.is_empty()), (vec![(News::Event, Kind::Upgrade, 1)], false));
 
     house.play(61 * MINUTE);
-    assert!(asked(&house).iter().all(|status| status.findings().is_empty()));
+    assert!(statuses(&house).iter().all(|status| status.findings().is_empty()));
 }
 
 #[test]
