@@ -276,7 +276,7 @@ impl Cluster {
         self.settle(began);
     }
 
-    /// Slows gossip down to one probe in ten seconds, which makes long simulations faster. Push/pull keeps its interval:
+    /// Slows gossip down to one probe in ten seconds, which speeds up long simulations. Push/pull keeps its interval:
     /// the first node with a new key broadcasts its record while no other can read it, and only push/pull repairs that.
     pub fn with_slow_gossip(mut self) -> Cluster {
         self.profile = Profile { probe_interval: Duration::from_secs(10), ..LAN };
