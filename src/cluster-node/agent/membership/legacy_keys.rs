@@ -18,8 +18,9 @@ pub(super) fn recall(paths: &Paths, node: &Node, primary: &Secret, stored: &mut 
         stored.recall_legacy_key(primary, fingerprint);
     }
 
-    // A configured key that is no longer in the keyring is the cluster's first key, with two exceptions. `init` may
-    // have yet to apply it: the keyring then has another source. Or it may be a key of the node's previous cluster.
+    // A configured key that is no longer in the keyring is taken for the cluster's first key, with two exceptions.
+    // `init` may have yet to apply it: the keyring then has another source. Or it may be a key of the node's previous
+    // cluster.
     if !node.keyring.fingerprints().contains(&fingerprint)
         && local_node::keyring_source(paths) == Some(fingerprint.to_string())
         && !membership_file::read(&paths.previous_membership())?.is_some_and(|previous| previous.has_had(&configured))

@@ -66,7 +66,7 @@ impl Server {
             let outcome = response.ok_or("its node-agent does not answer, or is of an older version")?;
             match outcome {
                 Some(result) => return Ok(result?),
-                // The server is still working on the request.
+                // The server is still working on the request, or has no room for its job yet.
                 None => sleep(POLL_INTERVAL),
             }
         }
