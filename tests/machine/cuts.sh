@@ -59,7 +59,8 @@ first_start() {
     is_whole || return
     start || return
     inside node-agent info >"$run/before" || return
-    [ -z "$announced_id" ] || grep -qF "$announced_id" "$run/before" || because "it was $announced_id, and is another node now"
+    [ -z "$announced_id" ] || grep -qF "$announced_id" "$run/before" ||
+        because "it was $announced_id, and is another node now"
 }
 
 later_start() {

@@ -36,7 +36,8 @@ prepare() {
 }
 is_on_disk() { shows 'this node was installed on /dev/vdb before'; }
 
-# `cut_power DISKS TEXT SECONDS` boots from the saved DISKS, and cuts the power within SECONDS after the console shows TEXT.
+# `cut_power DISKS TEXT SECONDS` boots from the saved DISKS, and cuts the power within SECONDS after the console shows
+# TEXT.
 cut_power() {
     power_off || return
     rm -rf "$run/disks" || return

@@ -121,7 +121,8 @@ nothing_is_lost() {
 }
 # `is_refused BUILD` checks that neither machine wants that release. The variable named BUILD has its version.
 is_refused() {
-    local read_channel='node-agent upgrade --channel && node-agent status' refusal="${!1} is barred, because a machine has left it"
+    local read_channel='node-agent upgrade --channel && node-agent status'
+    local refusal="${!1} is barred, because a machine has left it"
     [[ $release != 0.[23].0 ]] || refusal='nothing to install'
 
     publish "$1" || return

@@ -211,7 +211,11 @@ proptest! {
     }
 
     #[test]
-    fn a_single_quoted_value_is_read_literally(name in "[A-Za-z_][A-Za-z0-9_]{0,8}", text in "[ !#-&(-\\[\\]-_a-~]{0,20}", blanks in "[ \t]{0,3}") {
+    fn a_single_quoted_value_is_read_literally(
+        name in "[A-Za-z_][A-Za-z0-9_]{0,8}",
+        text in "[ !#-&(-\\[\\]-_a-~]{0,20}",
+        blanks in "[ \t]{0,3}",
+    ) {
         // Between single quotes every byte is literal.
         let mut file = format!("{blanks}{name}='{text}'{blanks}\0").into_bytes();
         let read: Vec<_> = env_file::Assignments::new(&mut file).collect();

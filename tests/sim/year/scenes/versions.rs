@@ -118,8 +118,9 @@ fn the_first_version_of_a_new_machine_does_not_replace_that_of_the_cluster() {
     assert!(world.agrees());
 }
 
+/// A superseded fork is still refused after a second conflict is resolved.
 #[test]
-fn a_superseded_fork_is_still_refused_after_a_second_conflict_is_resolved() {
+fn a_fork_stays_ended_when_the_version_that_ended_it_is_ended() {
     let mut world = cluster(3);
     world.publish(0, b'A', b"A", "");
     [1, 2].into_iter().for_each(|machines| world.part(machines));
