@@ -117,18 +117,15 @@ impl Destination {
 
     /// Parses an SFTP destination. The login becomes a word of a command, so it may have only the characters of names.
     fn sftp(location: &str, rest: &str) -> Option<Destination> {
-        let (login, port) = match rest.strip_prefix("//") {
-            Some(url) => {
-                let (server, _) = url.split_once('/')?;
-                server.split_once(':').unwrap_or((server, "22"))
+        let (login, port) = if let Some(url) = rest.strip_prefix("//") {
+            let (server, _) = url.split_once('/')?;
+            server.split_once(':').unwrap_or((server, "22"))
+        } else {
+            let (login, path) = rest.split_once(':')?;
+            if path.is_empty() {
+                return None;
             }
-            None => {
-                let (login, path) = rest.split_once(':')?;
-                if path.is_empty() {
-                    return None;
-                }
-                (login, "22")
-            }
+            (login, "22")
         };
 
         let (user, host) = login.split_once('@')?;
