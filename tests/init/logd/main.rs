@@ -186,8 +186,8 @@ fn startup_memory_is_returned_to_the_kernel() {
     };
 
     wait_until("it has started", || directory.lines("a.log") == ["first"]);
-    // logd gives back 40 to 65 % of its peak: the page cache decides how much of the program a page fault maps again.
-    // The build for musl peaks at 350 kB, and has too little to give back.
+    // The share is 40 to 65 %, since the page cache decides how much of the program a page fault maps again. The build
+    // for musl peaks at 350 kB, and has too little to give back.
     wait_until("a fifth of its peak is given back", || {
         let is_below_four_fifths = 5 * size("VmRSS:") < 4 * size("VmHWM:");
         is_below_four_fifths || size("VmRSS:") <= 360

@@ -73,7 +73,7 @@ fn units_start_in_order_and_stop_in_reverse() {
     assert_eq!(&events[events.len() - 3..], ["stop c", "stop b", "stop a"]);
 }
 
-/// Only the main process of a unit can report its readiness.
+/// By default, only the main process of a unit can report its readiness.
 #[test]
 fn ready_counts_from_the_main_process_alone() {
     need!(kit::no_namespaces());
