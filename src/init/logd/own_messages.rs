@@ -18,7 +18,7 @@ pub(crate) fn output() -> Option<Output> {
     Output::named(&std::env::var_os(output::VARIABLE)?)
 }
 
-/// Writes a message of logd itself, for which there is no [`StdoutWriter`].
+/// Writes one of logd's own messages to stderr. It is for callers that have no [`StdoutWriter`].
 pub(crate) fn log_to_stderr(text: &str) {
     let mut line = Vec::new();
     if output() == Some(Output::Json) {

@@ -58,9 +58,9 @@ fn the_hosts_tree_bind_mounted() {
     let tree = Tree::new("bound");
     let outer = cgroup_base().expect("asked before").mount;
     // The tree is mounted on a directory that stays visible after the node's own mounts.
-    let keep = format!("mkdir -p /mnt && mount --bind {} /mnt && exec", outer.display());
+    let save_tree = format!("mkdir -p /mnt && mount --bind {} /mnt", outer.display());
     let bind = "mount --bind /mnt /sys/fs/cgroup || exit 1";
-    let namespaces = format!("sh -c '{keep} /usr/bin/unshare --mount --cgroup \"$@\"' sh");
+    let namespaces = format!("sh -c '{save_tree} && exec /usr/bin/unshare --mount --cgroup \"$@\"' sh");
 
     let node = tree.start("bound", PLAIN, &namespaces, bind);
     assert_eq!(

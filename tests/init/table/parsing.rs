@@ -130,7 +130,7 @@ fn a_command_written_as_one_text_is_offered_as_a_list_that_does_the_same() {
 }
 
 #[test]
-fn pass_env_alone_passes_the_clusters_key_to_units_of_other_users() {
+fn pass_env_without_clear_env_may_only_pass_the_cluster_key_to_another_user() {
     let unit =
         |user: &str, passed: &str| format!("[unit.web]\nexec = [\"web\"]\nuser = \"{user}\"\npass-env = [{passed}]\n");
     let key = "\"CLUSTER_AUTH_KEY\"";

@@ -118,7 +118,7 @@ fn an_edit_tests_its_new_urls_and_a_wrong_one_is_a_finding() {
         succeeded("an edit", site.share("a", &[&machine.address], &(site.laptop.login(&["a"]) + &settings)))
     };
 
-    // The first version is on trial.
+    // A first cluster.yaml is always applied on trial. This edit gets that out of the way.
     share(String::new());
     let said = share(site.alerts().replace("/alert", "/alert/404") + &site.channel("3d"));
     assert!(said.contains("warning: a test alert to the new alerts.url has failed"), "{said}");

@@ -287,8 +287,8 @@ fn lossy(seed: u64, nodes: usize, loss: f64) -> World {
     world
 }
 
-/// Partitions a cluster into halves for `span`. Returns the time until it has converged again. Each partitioned pair
-/// takes 415 bytes on either side: 28 GB in all with 10,000 nodes.
+/// Partitions a cluster into halves for `span`. Returns the time until it has converged again. Each node needs 415
+/// bytes of memory for each member of the other half: 28 GB in all with 10,000 nodes.
 pub fn split(seed: u64, nodes: usize, span: Duration) -> Duration {
     let mut world = World::converged(seed, nodes);
     world.reconnect = true;

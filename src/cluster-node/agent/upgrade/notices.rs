@@ -23,6 +23,7 @@ pub(crate) fn lines(host: &Host, findings: &[Finding]) -> Vec<String> {
     let paths = &host.paths;
     // An error of the configuration is ignored here, because it is among the `findings`.
     let config = host.config().ok();
+    // This continues a sentence about pods that have not yet run with the image.
     let advice = || format!("; no rollout goes on until they do, or you delete {}", paths.trial().display());
     let unproven_line = unproven(paths).map(|baseline| lack_of_proof(baseline) + &advice());
 

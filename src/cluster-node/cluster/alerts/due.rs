@@ -6,7 +6,7 @@ use super::journal::{Entry, Item, Journal, News, Subject};
 use crate::span::divided;
 use findings::Kind;
 
-/// What the owner has to be told, the faults first.
+/// What the owner has to be told, the faults first. `after` is `alerts.after`: how long a fault must have lasted.
 pub(super) fn items(journal: &Journal, after: Duration) -> Vec<Item> {
     // After a power cut the machines come back one by one, and each reports a crash. These reports wait while the
     // outage of another member is not yet posted, so that they share one post.

@@ -182,7 +182,7 @@ mod tests {
         (0..MAX_QUEUE_DEPTH + 50).for_each(|number| enqueue(&mut fixture, number));
         assert_eq!(fixture.swim.queue.len(), MAX_QUEUE_DEPTH + 50, "no member was told any of it");
         let sent: usize = (0..2).flat_map(|_| sizes(&gossip(&mut fixture))).sum();
-        assert!(sent > 2000, "{sent} bytes, of which each has 31");
+        assert!(sent > 2000, "only {sent} bytes were sent; a broadcast has 31");
         enqueue(&mut fixture, MAX_QUEUE_DEPTH + 50);
         assert_eq!(fixture.swim.queue.len(), MAX_QUEUE_DEPTH);
     }

@@ -95,8 +95,10 @@ pub fn restore_saved(paths: &Paths, directory: &Path) -> base::Result<bool> {
 
     let (config, binary) = super::state::server(paths, "restore etcd")?;
     let saved = Version::parse(&std::fs::read_to_string(directory.join(SAVED_VERSION)).unwrap_or_default());
-    let from_present = transition::to(paths, &config, Role::Server, subprocess::version(&binary));
-    let change = Transition { last: Some(Setup { version: saved, ..from_present.new }), ..from_present };
+    // The restore is judged like a start of this k3s on data that last ran with the snapshot's version.
+    let next_start = transition::to(paths, &config, Role::Server, subprocess::version(&binary));
+    let saved_setup = Setup { version: saved, ..next_start.new };
+    let change = Transition { last: Some(saved_setup), ..next_start };
     if let Some(saved) = saved
         && judge(&change).is_err()
     {

@@ -76,7 +76,9 @@ fn check(
     let Some((reason, trial)) = restart::advance(paths, config, checks) else {
         return tend(paths, config, role, renewal, checks);
     };
-    if trial.is_some_and(|trial| !trial.has_failed) {
+    let has_failed = trial.is_some_and(|trial| trial.has_failed);
+    let is_on_trial = trial.is_some() && !has_failed;
+    if is_on_trial {
         return (TRIAL_INTERVAL, None);
     }
 
@@ -84,7 +86,7 @@ fn check(
     // the same restart, because this node reports its failure.
     lease::release(paths, reason);
     let (interval, warning) = tend(paths, config, role, renewal, checks);
-    (if trial.is_some() { SHORT_INTERVAL } else { interval }, warning)
+    (if has_failed { SHORT_INTERVAL } else { interval }, warning)
 }
 
 /// Does what the state of the unit k3s calls for. Returns the time until the next check, and a warning.

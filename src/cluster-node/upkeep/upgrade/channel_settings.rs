@@ -18,6 +18,8 @@ pub fn settings(config: &Config, zone: impl FnOnce() -> Zone) -> Option<Settings
 /// What the machine tells the keepers of its window at the time `now`; `None` if it has no channel and no window.
 pub fn own_window(config: &Config, zone: impl FnOnce() -> Zone, now: UnixTime) -> Option<OwnWindow> {
     let Upgrade { channel, window, window_text, .. } = config.upgrade();
-    let Some(((_, length), schedule)) = window.zip(window_text) else { return channel.map(|_| OwnWindow::Never) };
-    Some(OwnWindow::At { schedule: schedule.to_owned(), length, utc_offset: zone().offset(now) })
+    if let (Some((_, length)), Some(schedule)) = (window, window_text) {
+        return Some(OwnWindow::At { schedule: schedule.to_owned(), length, utc_offset: zone().offset(now) });
+    }
+    channel.is_some().then_some(OwnWindow::Never)
 }

@@ -113,7 +113,8 @@ impl Expectation {
 }
 
 impl Verdict {
-    /// Lets `judge` observe an image that was marked good without its pods. Returns whether they have now run with it.
+    /// Gives this verdict to `judge`, which watches an image that was marked good before its pods had run. Returns
+    /// whether the pods have now worked for long enough.
     pub fn proves(&self, judge: &mut Judge, now: Time) -> bool {
         let sight = if *self == Verdict::Working { Sight::Working } else { Sight::Broken };
         judge.look(now, sight, K3S_STEADY_TIME) == judge::Verdict::Passed

@@ -47,8 +47,8 @@ pivot_root . mnt
 exec /usr/bin/busybox env -i PATH=/usr/bin container=test /bin/sh -ec "$@"
 "#;
 
-/// The script that [`ENTER`] runs inside the root. Its arguments are the host name, the plan's script, the image, and
-/// [`BOOTED`].
+/// The script that [`ENTER`] runs inside the root. Its arguments are the host name, the plan's script, the script
+/// that stands for the image, and [`BOOTED`].
 const START: &str = r#"
 cd /
 umount -l /mnt

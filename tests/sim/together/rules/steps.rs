@@ -41,7 +41,8 @@ impl Scenario {
 
     /// Makes `at` expel the machine `other`, by its name or by its id. Returns whether it has recorded that.
     ///
-    /// Rule 6: a keeper knows each of the first nodes, and lists the keepers as receivers, but not the expelled node.
+    /// Checks rule 6 if `at` is a keeper (one of the first nodes that is not stolen) and `other` is stolen: `at` must
+    /// know `other`, and must list all keepers as receivers of the new key, but not `other`.
     pub fn expel(&mut self, at: usize, other: usize) -> Outcome<bool> {
         let node = if self.cluster.rng.below(2) == 0 { format!("n{other}") } else { self.id(other).to_string() };
         let Some(reply) = self.command(at, &format!("expels n{other}"), Command::Expel { node, force: true })? else {
