@@ -100,7 +100,8 @@ install() {
 
     said=$(inside grep ' /var ' /proc/mounts)
     [[ $said == /dev/vdb3* ]] || because "/var is $said" || return
-    said=$(inside node-agent status)
+    # The command fails until the agent has written its first report, but must name the stick then too.
+    said=$(inside node-agent status) || true
     [[ $said == *"take the stick out"* ]] || because "it does not say that the stick is to go: $said" || return
     finds 'take the stick out' || return
 
