@@ -210,7 +210,8 @@ impl Membership {
     /// exclude it if the node has joined with a later key.
     fn was_excluded(&self, node: &NodeId, at_ms: u64) -> bool {
         let joins = || self.ledger.joins().chain(self.ledger.omitted()).filter(|join| join.node == *node);
-        let supersedes_all_its_keys = |barrier| joins().all(|join| self.ledger.superseding(&join.key).contains(&barrier));
+        let supersedes_all_its_keys =
+            |barrier| joins().all(|join| self.ledger.superseding(&join.key).contains(&barrier));
         let mut earlier = self.ledger.barriers().filter(|(_, barrier)| barrier.excludes_at(node, at_ms));
         earlier.any(|(_, barrier)| barrier.expels(node) || supersedes_all_its_keys(barrier))
     }

@@ -320,7 +320,11 @@ mod tests {
         fixture.receive(dead("b", 3, "b"));
         fixture.pass(Duration::from_secs(600));
         fixture.receive(Message::Alive(alive("b", 1)));
-        assert_eq!(fixture.state("b"), Some((State::Left, 3)), "an alive message with an older incarnation changes nothing");
+        assert_eq!(
+            fixture.state("b"),
+            Some((State::Left, 3)),
+            "an alive message with an older incarnation changes nothing"
+        );
 
         fixture.reset();
         let source = Some(PingSource { addr: alive("b", 1).addr, port: 0, node: "b".into() });
