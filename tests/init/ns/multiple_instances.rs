@@ -119,15 +119,21 @@ fn another_users_pid_1_has_a_status_of_its_own() {
 #[test]
 fn runtime_files_are_kept_while_an_agent_holds_their_lock() {
     need!(kit::no_namespaces());
-    for (locker, stays) in [("flock --no-fork /run/cluster-os/agent.lock", true), ("", false)] {
-        let start = format!(
-            "sh -c 'mkdir /run/cluster-os; touch /run/cluster-os/agent.lock /run/cluster-os/serf.json; exec {locker} \"$@\"' sh {{}}"
-        );
+    for is_locked in [true, false] {
+        // The test holds the lock, because PID 1 closes the descriptors that it inherits.
+        let directory = kit::directory("agent");
+        let path = directory.join("agent.lock");
+        let lock = fs::File::create(&path).unwrap();
+        if is_locked {
+            lock.lock().unwrap();
+        }
+        let files = format!("ln {} @/run/cluster-os/; touch /run/cluster-os/serf.json", path.display());
+        let start = format!("sh -ec 'mkdir /run/cluster-os; {files}; exec \"$@\"' sh {{}}");
 
         let node = Plan::new("beside").table(WEB).started_as(&start).start();
         node.wait_state("web", "up");
 
-        assert_eq!(node.dir.join("run/cluster-os/serf.json").exists(), stays, "{start}");
+        assert_eq!(node.dir.join("run/cluster-os/serf.json").exists(), is_locked, "the lock is held: {is_locked}");
     }
 }
 
