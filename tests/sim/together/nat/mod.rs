@@ -307,8 +307,8 @@ fn released_nodes_keep_their_direct_tunnels() {
     let public = sites.server(11);
     let [inner] = sites.home(3, Nat::KeepsPorts);
 
-    sites.nodes[public].is_released = true;
-    sites.nodes[inner].is_released = true;
+    sites.roll_back(public);
+    sites.roll_back(inner);
     sites.run(10_000);
 
     // A released node does not know that it is behind NAT, and only its own packets keep its router open.
