@@ -45,7 +45,11 @@ fn a_host_firewall_is_named_on_both_sides_and_the_advice_opens_it() {
     }
 
     eventually("nodes names it", &[pc], || pc.cli(&["nodes"]).1.contains("only pings pass: a firewall there drops"));
-    fails_check(pc, "ufw route allow in on ");
+    // The fault is the server's, so the PC passes its check.
+    eventually("the check of the PC warns", &[pc], || {
+        let (code, stdout, _) = pc.cli(&["status", "--check"]);
+        code == Some(0) && stdout.contains("ufw route allow in on ")
+    });
     let mut text = String::new();
     eventually("the server names it", &[server], || {
         text = status(server);
