@@ -115,7 +115,8 @@ mod tests {
             assert!(round(&mut nodes, subnet), "{:?}", addresses(&nodes));
             assert!(!round(&mut nodes, subnet), "{:?}", addresses(&nodes));
             let first = nodes.iter().min_by_key(|node| node.record.node_id.clone()).unwrap();
-            assert_eq!((first.record.address, first.attempt), (at, 0));
+            assert_eq!(first.record.address, at);
+            assert_eq!(first.attempt, 0);
             for node in &nodes {
                 assert_eq!(node.roster.desired(0).len(), 2, "{:?}", addresses(&nodes));
             }

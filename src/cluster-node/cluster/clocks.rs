@@ -364,11 +364,14 @@ mod tests {
         let asked = request([7; 8]);
         let own = established(0);
         let answer = reply(&asked, own).expect("a reply");
-        assert_eq!((asked.len(), answer.len()), (DATAGRAM_BYTES, DATAGRAM_BYTES));
+        assert_eq!(asked.len(), DATAGRAM_BYTES);
+        assert_eq!(answer.len(), DATAGRAM_BYTES);
         assert_eq!(parse_reply(&answer), Some(([7; 8], own)));
-        assert_eq!((reply(&answer, own), parse_reply(&asked)), (None, None));
+        assert_eq!(reply(&answer, own), None);
+        assert_eq!(parse_reply(&asked), None);
         for length in 0..DATAGRAM_BYTES {
-            assert_eq!((reply(&asked[..length], own), parse_reply(&answer[..length])), (None, None));
+            assert_eq!(reply(&asked[..length], own), None);
+            assert_eq!(parse_reply(&answer[..length]), None);
         }
     }
 }

@@ -175,7 +175,8 @@ mod tests {
             // The original has left, or has another name.
             members[1].status = Status::Left;
             roster.update(&members, Time::from_secs(3));
-            assert_eq!((roster.original(), roster.desired(25).len()), (None, 1));
+            assert_eq!(roster.original(), None);
+            assert_eq!(roster.desired(25).len(), 1);
         }
     }
 }

@@ -307,8 +307,11 @@ mod tests {
 
         let all = distribution(&[&[2, 1], &[2, 1]]);
         assert_eq!(describe(&all), [None, None]);
-        assert_eq!((all.held(key(1)), all.used(key(1)), all.used(key(2))), (2, 0, 2));
-        assert_eq!((all.keys(), all.primary()), (vec![key(2), key(1)], Some(key(2))));
+        assert_eq!(all.held(key(1)), 2);
+        assert_eq!(all.used(key(1)), 0);
+        assert_eq!(all.used(key(2)), 2);
+        assert_eq!(all.keys(), vec![key(2), key(1)]);
+        assert_eq!(all.primary(), Some(key(2)));
     }
 
     #[test]
@@ -325,7 +328,8 @@ mod tests {
         let count = KeyCounts { nodes: 2, answered: 2, held: [(key(1), 2), (key(2), 2)].into() };
         let members = [member(1, Status::Alive, &[2, 1]), member(2, Status::Alive, &[])];
         let serf = KeyDistribution::new(count.clone(), &ring(&[2, 1]), &members);
-        assert_eq!((serf.announced(key(2)), serf.removable(key(1))), (Ok(()), Ok(())));
+        assert_eq!(serf.announced(key(2)), Ok(()));
+        assert_eq!(serf.removable(key(1)), Ok(()));
 
         let bare = KeyDistribution::new(count, &ring(&[2, 1]), &[]);
         assert_eq!(bare.removable(key(2)), Err(Obstacle::Used(names(&["this node"]))));

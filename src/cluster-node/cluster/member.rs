@@ -566,7 +566,8 @@ mod tests {
         for shown in ["10.42.0.1", "0.0.0.0", "::ffff:10.42.0.1"] {
             with_endpoint.addr = shown.parse().unwrap();
             let announced = verify(&with_endpoint, &local()).unwrap().announced().clone();
-            assert_eq!((announced.signed.len(), announced.gossip), (1, None), "{shown}");
+            assert_eq!(announced.signed.len(), 1, "{shown}");
+            assert_eq!(announced.gossip, None, "{shown}");
         }
 
         many.endpoints = vec!["[ff02::1]:51820".parse().unwrap()];

@@ -686,7 +686,8 @@ mod tests {
         let members = [joined(1, "node1"), joined(2, "node2")];
         roster.update(&members, Time::ZERO);
         assert_eq!(roster.update(&members[..1], Time::from_secs(100)), []);
-        assert_eq!((roster.desired(25).len(), roster.verified().next().unwrap().status()), (1, Status::Unknown));
+        assert_eq!(roster.desired(25).len(), 1);
+        assert_eq!(roster.verified().next().unwrap().status(), Status::Unknown);
         assert_eq!(roster.update(&members, Time::from_secs(200)), []);
 
         assert_eq!(roster.update(&members[..1], Time::from_secs(300)), []);
@@ -733,7 +734,8 @@ mod tests {
             roster.update(&made(10), Time::from_secs(300 + super::GRACE.as_secs()))[..],
             [Delta::Changed(_)]
         ));
-        assert_eq!((port(&roster), roster.refused().count()), (10, 0));
+        assert_eq!(port(&roster), 10);
+        assert_eq!(roster.refused().count(), 0);
 
         assert_eq!(roster.update(&made(10), Time::from_secs(301 + super::GRACE.as_secs())), []);
         assert!(matches!(
@@ -926,7 +928,8 @@ mod tests {
         roster.update(std::slice::from_ref(&holder), Time::ZERO);
         for _ in 0..2 {
             roster.update(&[holder.clone(), thief.clone()], Time::ZERO);
-            assert_eq!((names(&roster), roster.refused().next()), (vec!["alpha"], Some(("zeta", &held))));
+            assert_eq!(names(&roster), vec!["alpha"]);
+            assert_eq!(roster.refused().next(), Some(("zeta", &held)));
         }
 
         // After a restart of the agent, the device shows which node had the address.
@@ -1022,7 +1025,8 @@ mod tests {
         assert_eq!(loser.lost(), None);
         winner.update(&[member(&claims(&large, "alpha"), &large)], Time::ZERO);
         let deltas = loser.update(&[member(&claims(&small, "zeta"), &small)], Time::ZERO);
-        assert_eq!((winner.lost(), loser.lost()), (None, Some([shared].into())));
+        assert_eq!(winner.lost(), None);
+        assert_eq!(loser.lost(), Some([shared].into()));
 
         assert_eq!(
             deltas[0].to_string(),
@@ -1049,7 +1053,8 @@ mod tests {
             roster.update(&[old(Status::Alive)], Time::ZERO);
             for _ in 0..2 {
                 roster.update(&[copy.clone(), old(Status::Alive)], Time::from_secs(1));
-                assert_eq!((names(&roster), roster.refused().next()), (vec!["node2"], Some(("copy", &held))));
+                assert_eq!(names(&roster), vec!["node2"]);
+                assert_eq!(roster.refused().next(), Some(("copy", &held)));
             }
 
             // A new roster comes to the same result.
@@ -1145,7 +1150,8 @@ mod tests {
                 "unable to read the new record of node node2: its record has no tag \"sig\"; its tunnel stays for 600 s as it was"
             ]
         );
-        assert_eq!((names(&roster), roster.refused().count()), (vec!["node2"], 0));
+        assert_eq!(names(&roster), vec!["node2"]);
+        assert_eq!(roster.refused().count(), 0);
         assert_eq!(roster.update(std::slice::from_ref(&bad), Time::from_secs(100)), []);
 
         assert_eq!(roster.update(std::slice::from_ref(&good), Time::from_secs(200)), []);

@@ -322,7 +322,8 @@ mod tests {
     fn due_returns_the_time_of_the_next_join_attempt() {
         let mut search = Search::default();
         let lost = addresses(1..2);
-        assert_eq!((search.next("a", &[], 2, Time::from_secs(99)), search.due().map(Time::secs)), (None, None));
+        assert_eq!(search.next("a", &[], 2, Time::from_secs(99)), None);
+        assert_eq!(search.due().map(Time::secs), None);
 
         let first = (100..200).find(|now| search.next("a", &lost, 2, Time::from_secs(*now)).is_some()).unwrap();
         assert!(first <= 110);
@@ -336,6 +337,7 @@ mod tests {
         assert_eq!(search.next("a", &lost, 1, Time::from_secs(first + 21)), None);
         assert_eq!(search.due().map(Time::secs), Some(first + 26));
 
-        assert_eq!((search.next("a", &[], 2, Time::from_secs(first + 22)), search.due().map(Time::secs)), (None, None));
+        assert_eq!(search.next("a", &[], 2, Time::from_secs(first + 22)), None);
+        assert_eq!(search.due().map(Time::secs), None);
     }
 }

@@ -298,7 +298,8 @@ mod tests {
 
         let json = br#"{"problem":"a\n\u001b[2J\u202e","kubernetes":"later","more":1}"#;
         let (is_final, summary) = parse_reply([7; 16], &[&b"SUM!"[..], &[7; 16], &[0], json].concat()).unwrap();
-        assert_eq!((is_final, summary.problem.as_deref()), (false, Some("a??[2J?")));
+        assert!(!is_final);
+        assert_eq!(summary.problem.as_deref(), Some("a??[2J?"));
         assert_eq!(summary.kubernetes, Some(Kubernetes::Unknown));
     }
 

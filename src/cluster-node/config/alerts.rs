@@ -115,7 +115,9 @@ mod tests {
 
         let file = NodeYaml::parse(written);
         let alerts = file.config.alerts();
-        assert_eq!((alerts.url.as_deref(), alerts.after.as_secs(), file.mistakes), (Some("https://a/new"), 60, vec![]));
+        assert_eq!(alerts.url.as_deref(), Some("https://a/new"));
+        assert_eq!(alerts.after.as_secs(), 60);
+        assert_eq!(file.mistakes, vec![]);
         for stored in [stored_form(written).unwrap().to_vec(), file.config.text().unwrap().as_bytes().to_vec()] {
             assert!(tree::parse(&stored).unwrap().get("alerts").is_none());
             assert!(NodeYaml::parse(&stored).config.alerts() == alerts);

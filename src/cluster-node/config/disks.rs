@@ -187,7 +187,8 @@ mod tests {
 
             let found = joined(&file.mistakes_in(Part::Disks));
             assert!(found.starts_with(&format!("line 3: {start}")), "{entry}: {found}");
-            assert_eq!((file.mistakes.len(), file.config.disks.len()), (1, 1), "{entry}");
+            assert_eq!(file.mistakes.len(), 1, "{entry}");
+            assert_eq!(file.config.disks.len(), 1, "{entry}");
         }
 
         let list = NodeYaml::parse(b"disks:\n- label: a\n");

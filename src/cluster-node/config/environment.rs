@@ -163,8 +163,10 @@ mod tests {
         let mut config = Config::default();
         assert_eq!(apply(&mut config, environment(&pairs)).unwrap().len(), 11);
         assert_eq!(config.discovery.bootstrap_peers, ["10.0.0.1", "node1:7946"]);
-        assert_eq!((config.discovery.bootstrap, config.roles.k3s), (Some(false), Some(true)));
-        assert_eq!((config.discovery.bind_port, config.networking.listen_port), (7947, 51821));
+        assert_eq!(config.discovery.bootstrap, Some(false));
+        assert_eq!(config.roles.k3s, Some(true));
+        assert_eq!(config.discovery.bind_port, 7947);
+        assert_eq!(config.networking.listen_port, 51821);
         assert_eq!(config.roles.enabled, ["compute", "storage"]);
 
         assert_eq!(apply(&mut config, environment(&pairs)).unwrap(), []);

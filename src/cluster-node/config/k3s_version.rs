@@ -42,7 +42,8 @@ mod tests {
         for (text, minor) in [("1.36", Some(36)), ("1.40", Some(40)), ("v1.36", Some(36)), ("1.36.2", None)] {
             let written = format!("k3s_version: {text}\n");
             let file = NodeYaml::parse(written.as_bytes());
-            assert_eq!((file.config.k3s_minor(), file.mistakes.is_empty()), (minor, minor.is_some()), "{text}");
+            assert_eq!(file.config.k3s_minor(), minor, "{text}");
+            assert_eq!(file.mistakes.is_empty(), minor.is_some(), "{text}");
             assert_eq!(NodeYaml::parse(&stored_form(written.as_bytes()).unwrap()).config.k3s_minor(), minor, "{text}");
         }
     }

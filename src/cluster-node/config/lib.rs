@@ -271,18 +271,16 @@ mod tests {
     fn a_value_is_read_as_the_type_of_its_key() {
         for name in ["007", "no", "1e3", "3e4567", "0x1F", "1.10", "True", "nan"] {
             let config = good(&format!("# Küche\ncluster: {{name: &own {name}}}\ndiscovery:\n  node_name: *own # x\n"));
-            assert_eq!(
-                (config.cluster.name.as_deref(), config.discovery.node_name.as_deref()),
-                (Some(name), Some(name))
-            );
+            assert_eq!(config.cluster.name.as_deref(), Some(name));
+            assert_eq!(config.discovery.node_name.as_deref(), Some(name));
         }
 
         let config = good("discovery: {<<: {lan: 'yes'}, bind_port: \"7000\", expect: 0x3, bootstrap: Off}");
         let found = config.discovery;
-        assert_eq!(
-            (found.lan, found.bind_port, found.expect, found.bootstrap),
-            (Some(true), 7000, Some(3), Some(false))
-        );
+        assert_eq!(found.lan, Some(true));
+        assert_eq!(found.bind_port, 7000);
+        assert_eq!(found.expect, Some(3));
+        assert_eq!(found.bootstrap, Some(false));
 
         for peers in ["10.0.0.1, node2", "[10.0.0.1, node2]", "\"10.0.0.1 node2\"", "\n  - 10.0.0.1\n  - node2"] {
             let config = good(&format!("discovery:\n  bootstrap_peers: {peers}\n"));
@@ -377,7 +375,8 @@ mod tests {
             assert_eq!(file.mistakes.len(), 1, "{broken}: {:?}", file.mistakes);
             assert_eq!(file.mistakes[0].part, Part::Node, "{broken}: {:?}", file.mistakes);
             assert!((6..=8).contains(&file.mistakes[0].line.unwrap()), "{broken}: {:?}", file.mistakes);
-            assert_eq!((file.network.links.len(), file.login.keys.len()), (1, 1), "{broken}");
+            assert_eq!(file.network.links.len(), 1, "{broken}");
+            assert_eq!(file.login.keys.len(), 1, "{broken}");
             assert!(file.config.cluster.auth_key.is_some(), "{broken}");
             assert_eq!(file.config.roles.k3s, None, "{broken}");
         }
@@ -420,7 +419,8 @@ mod tests {
         let latin1 = |text: String| NodeYaml::parse(&text.chars().map(|letter| letter as u8).collect::<Vec<_>>());
         let file =
             latin1(format!("# Küche\ncluster:\n  auth_key: {KEY} # é\nlogin: {{ssh_authorized_keys: {SSH_KEY} jörg}}"));
-        assert_eq!((file.mistakes_alone(), file.login.keys.len()), (Vec::new(), 1));
+        assert_eq!(file.mistakes_alone(), Vec::new());
+        assert_eq!(file.login.keys.len(), 1);
 
         let file = latin1("cluster:\n  name: Küche\n".to_owned());
         let expected = "line 2: cluster: a value has a byte of another encoding; save the file as UTF-8";
@@ -451,7 +451,8 @@ mod tests {
 
         for bytes in [text.clone().into_bytes(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)] {
             let file = NodeYaml::parse(&bytes);
-            assert_eq!((file.mistakes_alone(), file.login.keys.len()), (Vec::new(), 1));
+            assert_eq!(file.mistakes_alone(), Vec::new());
+            assert_eq!(file.login.keys.len(), 1);
             assert_eq!(file.config.k3s_role(), Ok(Some(k3s_policy::Role::Server)));
             assert!(file.config.is_k3s_enabled());
         }
@@ -489,7 +490,8 @@ mod tests {
             assert!(file.is_bootable(), "{later}");
             assert_eq!(file.mistakes.len(), 1, "{later}: {:?}", file.mistakes);
             assert!(file.ignored_keys().is_some(), "{later}");
-            assert_eq!((file.network.links.len(), file.login.keys.len()), (1, 1), "{later}");
+            assert_eq!(file.network.links.len(), 1, "{later}");
+            assert_eq!(file.login.keys.len(), 1, "{later}");
             assert_eq!(file.config.disks.is_empty(), !later.starts_with("disks"));
         }
 

@@ -203,7 +203,8 @@ mod tests {
             "roles: {}\n",
         ] {
             let (login, mistakes) = read(text);
-            assert_eq!((login.described(), mistakes), (String::new(), Vec::new()), "{text}");
+            assert_eq!(login.described(), String::new(), "{text}");
+            assert_eq!(mistakes, Vec::new(), "{text}");
         }
     }
 
@@ -222,7 +223,8 @@ mod tests {
     #[test]
     fn a_mistake_elsewhere_does_not_lock_out() {
         let (login, mistakes) = read(&format!("discovery: {{bind_prot: 1}}\nlogin: {{password_hash: {HASH}}}\n"));
-        assert_eq!((login.password_hash.as_deref().map(String::as_str), mistakes), (Some(HASH), Vec::new()));
+        assert_eq!(login.password_hash.as_deref().map(String::as_str), Some(HASH));
+        assert_eq!(mistakes, Vec::new());
         assert_eq!(login.described(), "login on the screen and the serial port: by password\n");
     }
 
@@ -282,7 +284,8 @@ mod tests {
             let key = format!("{KEY} DESKTOP\\{user}@DESKTOP-1");
             for written in [format!("[\"{key}\"]"), format!("['{key}']"), format!("[{key}]"), format!("{key:?}")] {
                 let (login, mistakes) = read(&format!("login:\n  ssh_authorized_keys: {written}\n"));
-                assert_eq!((login.keys, mistakes), (vec![key.clone()], Vec::new()), "{written}");
+                assert_eq!(login.keys, vec![key.clone()], "{written}");
+                assert_eq!(mistakes, Vec::new(), "{written}");
             }
         }
 
@@ -325,7 +328,8 @@ mod tests {
 
         let options = ["restrict", "command=\"a b\",pty", "from='10.0.0.1'", "command=backup", "@revoked"];
         for more in options.map(|option| format!("{option} {KEY}")).iter().map(String::as_str).chain([&KEY[..60]]) {
-            assert_eq!((file(more).login.keys.len(), file(more).warnings.len()), (1, 1), "{more}");
+            assert_eq!(file(more).login.keys.len(), 1, "{more}");
+            assert_eq!(file(more).warnings.len(), 1, "{more}");
         }
     }
 }

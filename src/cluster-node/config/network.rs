@@ -379,7 +379,8 @@ mod tests {
                     eth1: {address: 'fd00::7/64', routes: {to: '::/0', via: 'fe80::1'}}\n";
         let route = |to: &str, prefix, via: &str| Route { to: (to.parse().unwrap(), prefix), via: via.parse().ok() };
         let links = parse(text).unwrap().links;
-        assert_eq!((links[0].mtu, &links[0].routes[..]), (None, &[route("::", 0, "fe80::1")][..]));
+        assert_eq!(links[0].mtu, None);
+        assert_eq!(&links[0].routes[..], &[route("::", 0, "fe80::1")][..]);
         let routes = vec![route("10.7.0.0", 16, "10.0.0.1"), route("10.8.0.1", 32, "")];
         assert_eq!(links[1], LinkSettings { mtu: Some(9000), routes, ..LinkSettings::default() });
 

@@ -63,7 +63,8 @@ mod tests {
             [("", "Asia/Tokyo"), ("time_zone: UTC", "UTC"), ("roles: {capabilities: {time_zone: UTC}}", "UTC")]
         {
             let merged = NodeYaml::parse(&shared.below(own.as_bytes()).unwrap());
-            assert_eq!((merged.config.time_zone().as_deref(), merged.warnings), (Some(zone), Vec::new()), "{own}");
+            assert_eq!(merged.config.time_zone().as_deref(), Some(zone), "{own}");
+            assert_eq!(merged.warnings, Vec::new(), "{own}");
         }
     }
 }

@@ -119,7 +119,8 @@ mod tests {
         assert_eq!(file.mistakes, []);
         assert!(upgrade == file.config.upgrade());
         assert!(!text.contains("\nupgrade:"), "{}", text.as_str());
-        assert_eq!((upgrade.wait.as_secs(), upgrade.window.unwrap().1.as_secs()), (2 * 86_400, 4 * 3600));
+        assert_eq!(upgrade.wait.as_secs(), 2 * 86_400);
+        assert_eq!(upgrade.window.unwrap().1.as_secs(), 4 * 3600);
 
         for keys in ["channel: 'ftp://me:secret@host'", "window: sunday", "wait: 3", "wait: 999d", "window_length: 5m"]
         {

@@ -268,7 +268,8 @@ mod tests {
     fn the_json_has_the_whole_message_as_its_text() {
         let finding = Finding::error(Kind::Unit, "a", "a; b", "c");
         let json = serde_json::to_value(&finding).unwrap();
-        assert_eq!((json["text"].as_str(), json["remedy"].as_str()), (Some("a; b; c"), Some("c")));
+        assert_eq!(json["text"].as_str(), Some("a; b; c"));
+        assert_eq!(json["remedy"].as_str(), Some("c"));
         assert_eq!(serde_json::from_value::<Finding>(json).unwrap(), finding);
 
         let released = serde_json::from_str::<Finding>(r#"{"kind": "disk_full", "key": "/var", "text": "a; b"}"#);

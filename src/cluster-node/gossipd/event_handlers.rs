@@ -343,7 +343,8 @@ mod tests {
             "a\\tb\t10.0.0.1\tdb\trole=db,z=1\nSERF_EVENT=member-join\nSERF_SELF_NAME=me\nSERF_SELF_ROLE=web\n\
              SERF_TAG_DATA_CENTER=east\nSERF_TAG_ROLE=web\n"
         );
-        assert_eq!((outcome.query, outcome.failure), (None, None));
+        assert_eq!(outcome.query, None);
+        assert_eq!(outcome.failure, None);
 
         let until = Time::ZERO;
         let from = "x".into();

@@ -229,12 +229,16 @@ mod tests {
         )
         .unwrap();
 
-        assert_eq!((settings.node.as_str(), settings.bind.as_str()), ("a", "127.0.0.1:7946"));
+        assert_eq!(settings.node.as_str(), "a");
+        assert_eq!(settings.bind.as_str(), "127.0.0.1:7946");
         assert_eq!(settings.tags.get("dc").map(String::as_str), Some("a=b"));
-        assert_eq!((settings.join.len(), settings.profile, settings.serf.protocol), (2, swim::WAN, 4));
+        assert_eq!(settings.join.len(), 2);
+        assert_eq!(settings.profile, swim::WAN);
+        assert_eq!(settings.serf.protocol, 4);
         assert!(settings.replay);
         assert!(!settings.serf.rejoin);
-        assert_eq!((settings.log_level, settings.retry_interval.as_secs()), (Level::Debug, 2));
+        assert_eq!(settings.log_level, Level::Debug);
+        assert_eq!(settings.retry_interval.as_secs(), 2);
         assert_eq!(settings.event_handlers, ["user:deploy=./a"]);
 
         for (text, cause) in [
@@ -257,7 +261,8 @@ mod tests {
         let mut settings = Settings::default();
         apply_keys(&serde_json::from_str(text).unwrap(), &mut settings).unwrap();
 
-        assert_eq!((settings.node.as_str(), settings.retry_join.len()), ("node2", 1));
+        assert_eq!(settings.node.as_str(), "node2");
+        assert_eq!(settings.retry_join.len(), 1);
         assert_eq!(settings.tags.get("v").map(String::as_str), Some("1"));
         assert!(settings.leave_on_terminate);
         assert_eq!(settings.rpc_auth.as_str(), "62");

@@ -159,8 +159,10 @@ mod tests {
 
         let text = "evicting pods; DiskPressure: its disk is nearly full";
         assert_eq!(state(false, "True").problem().as_deref(), Some(text));
-        assert_eq!((state(true, "False").cordoned, state(true, "False").problem()), (true, None));
-        assert_eq!((state(false, "False").cordoned, state(false, "False").text().as_str()), (false, "Ready"));
+        assert!(state(true, "False").cordoned);
+        assert_eq!(state(true, "False").problem(), None);
+        assert!(!state(false, "False").cordoned);
+        assert_eq!(state(false, "False").text().as_str(), "Ready");
     }
 
     #[test]
@@ -182,6 +184,7 @@ mod tests {
         assert_eq!(of(false, &reason).expect("a state").problem().as_deref(), Some(text));
         assert_eq!(of(false, &json!([])), None);
         assert_eq!(Condition::default().problem().as_deref(), Some("not known"));
-        assert_eq!((Condition::off().problem(), Condition::off().text().as_str()), (None, "off: k3s was stopped"));
+        assert_eq!(Condition::off().problem(), None);
+        assert_eq!(Condition::off().text().as_str(), "off: k3s was stopped");
     }
 }

@@ -195,7 +195,8 @@ mod tests {
     fn a_ballot_is_a_short_tag() {
         for (expect, vote, tag) in [(3, None, "3"), (9, Some("9Ktvie8d"), "99Ktvie8d")] {
             let ballot = Ballot { expect, vote: vote.map(str::to_owned) };
-            assert_eq!((ballot.tag(), Ballot::parse(tag)), (tag.to_owned(), Some(ballot)));
+            assert_eq!(ballot.tag(), tag.to_owned());
+            assert_eq!(Ballot::parse(tag), Some(ballot));
         }
         for tag in ["", "server", "0", "3x", "3123456789", "3........", "é"] {
             assert_eq!(Ballot::parse(tag), None, "{tag}");

@@ -161,7 +161,8 @@ mod tests {
     #[test]
     fn only_a_server_without_data_takes_part_in_the_election() {
         let voter = Choice { expect: Some(3), ..server() };
-        assert_eq!((voter.election_size(), server().election_size()), (Some(3), None));
+        assert_eq!(voter.election_size(), Some(3));
+        assert_eq!(server().election_size(), None);
         assert_eq!(Choice { has_data: true, ..voter.clone() }.election_size(), None);
         assert_eq!(Choice { role: Role::Agent, ..voter }.election_size(), None);
     }

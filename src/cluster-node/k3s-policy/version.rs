@@ -69,7 +69,8 @@ mod tests {
         let read = |text: &str| Version::parse(text).map(|version| version.to_string());
         assert_eq!(read("k3s version v1.21.3+k3s1 (1d1f220f)\ngo version go1.16.6\n").as_deref(), Some("1.21.3"));
         assert_eq!(read("k3s version v1.36.2-rc1+k3s1 (0f0bc1a8)\n").as_deref(), Some("1.36.2"));
-        assert_eq!((read("k3s version v0.0.0+stand-in\n"), read("")), (None, None));
+        assert_eq!(read("k3s version v0.0.0+stand-in\n"), None);
+        assert_eq!(read(""), None);
 
         let linked = ["https://a/v1.33.7%2Bk3s3/k3s", "https://a/v1.2.0/k3s"].map(Version::of_release_url);
         assert_eq!(linked, [Some(Version { minor: 33, patch: 7, revision: 3 }), None]);

@@ -123,24 +123,16 @@ mod tests {
         let mut tracker = AddressTracker::default();
 
         // The host has no address for a while: there is nothing to announce.
-        assert_eq!(
-            (tracker.update(old, &[], None, Time::from_secs(10)), tracker.until_due(Time::from_secs(10))),
-            (None, None)
-        );
+        assert_eq!(tracker.update(old, &[], None, Time::from_secs(10)), None);
+        assert_eq!(tracker.until_due(Time::from_secs(10)), None);
 
-        assert_eq!(
-            (tracker.update(old, &[new], Some(new), Time::from_secs(20)), tracker.until_due(Time::from_secs(20))),
-            (None, Some(STABLE_TIME))
-        );
-        assert_eq!(
-            (tracker.update(old, &[new], Some(new), Time::from_secs(21)), tracker.until_due(Time::from_secs(21))),
-            (None, Some(STABLE_TIME - Duration::from_secs(1)))
-        );
+        assert_eq!(tracker.update(old, &[new], Some(new), Time::from_secs(20)), None);
+        assert_eq!(tracker.until_due(Time::from_secs(20)), Some(STABLE_TIME));
+        assert_eq!(tracker.update(old, &[new], Some(new), Time::from_secs(21)), None);
+        assert_eq!(tracker.until_due(Time::from_secs(21)), Some(STABLE_TIME - Duration::from_secs(1)));
         assert_eq!(tracker.update(old, &[new], Some(new), Time::from_secs(20 + STABLE_TIME.as_secs())), Some(new));
-        assert_eq!(
-            (tracker.update(old, &[new], Some(new), Time::from_secs(30)), tracker.until_due(Time::from_secs(30))),
-            (None, None)
-        );
+        assert_eq!(tracker.update(old, &[new], Some(new), Time::from_secs(30)), None);
+        assert_eq!(tracker.until_due(Time::from_secs(30)), None);
 
         // The other members now use the new address; then the host gets the old one again.
         assert_eq!(tracker.update(new, &[new], Some(new), Time::from_secs(31)), None);

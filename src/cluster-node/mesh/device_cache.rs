@@ -192,7 +192,8 @@ mod tests {
         }
 
         let kept = held.peers.iter().find(|peer| peer.key == WgKey([1; 32])).expect("it stayed");
-        assert_eq!((kept.handshake, kept.rx), (Some(NOW), 7));
+        assert_eq!(kept.handshake, Some(NOW));
+        assert_eq!(kept.rx, 7);
     }
 
     #[test]

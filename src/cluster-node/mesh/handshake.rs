@@ -172,7 +172,8 @@ mod tests {
             *b"abcd",
             KERNEL_TAI64_OFFSET + 1_800_000_000,
         );
-        assert_eq!((first.len(), &first[..8]), (148, &b"\x01\0\0\0abcd"[..]));
+        assert_eq!(first.len(), 148);
+        assert_eq!(&first[..8], &b"\x01\0\0\0abcd"[..]);
 
         let mut response = [7; RESPONSE_BYTES];
         response[..4].copy_from_slice(b"\x02\0\0\0");

@@ -334,7 +334,8 @@ mod tests {
     fn a_keyring_holds_each_key_once_and_four_at_most() {
         assert_eq!(ring(&[1, 1, 2, 2, 1]), ring(&[1, 2]));
         let many = ring(&[1, 2, 3, 4, 5]);
-        assert_eq!((many.fingerprints().len(), many), (MAX_KEYS, ring(&[1, 2, 3, 4])));
+        assert_eq!(many.fingerprints().len(), MAX_KEYS);
+        assert_eq!(many, ring(&[1, 2, 3, 4]));
     }
 
     #[test]
@@ -347,7 +348,8 @@ mod tests {
     #[test]
     fn a_fingerprint_is_read_as_it_is_shown() {
         let fingerprint = Fingerprint([0, 1, 0xab, 0xff]);
-        assert_eq!((fingerprint.to_string(), "0001abff".parse()), ("0001abff".to_owned(), Ok(fingerprint)));
+        assert_eq!(fingerprint.to_string(), "0001abff".to_owned());
+        assert_eq!("0001abff".parse(), Ok(fingerprint));
         for text in ["", "0001abf", "0001ABFF", "+001abff", "0001abff0"] {
             assert!(text.parse::<Fingerprint>().is_err(), "{text}");
         }

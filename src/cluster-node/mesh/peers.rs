@@ -436,20 +436,16 @@ mod tests {
         let mut selector = EndpointSelector::default();
         let mut observed = device(vec![ObservedPeer { keepalive: 25, ..peer(1, old, &["10.42.0.1/32"]) }]);
         selector.announce(announced(old));
-        assert_eq!((diff(&observed, &wanted, &mut selector, NOW), selector.take_due_probes()), (vec![], vec![]));
+        assert_eq!(diff(&observed, &wanted, &mut selector, NOW), vec![]);
+        assert_eq!(selector.take_due_probes(), vec![]);
 
         selector.announce(announced(new));
         // The peer is probed again until it answers.
         for later in [1, 1 + ATTEMPT_SECS] {
             assert_eq!(diff(&observed, &wanted, &mut selector, NOW + Duration::from_secs(later)), []);
             assert_eq!(selector.take_due_probes(), [(key(1), vec![at(new), at(old)])]);
-            assert_eq!(
-                (
-                    diff(&observed, &wanted, &mut selector, NOW + Duration::from_secs(later + 1)),
-                    selector.take_due_probes()
-                ),
-                (vec![], vec![])
-            );
+            assert_eq!(diff(&observed, &wanted, &mut selector, NOW + Duration::from_secs(later + 1)), vec![]);
+            assert_eq!(selector.take_due_probes(), vec![]);
             assert!(selector.pending());
         }
 
@@ -465,18 +461,14 @@ mod tests {
         assert_eq!(made, [step(Some(at(new)), 0), step(None, 25)]);
 
         observed.peers[0].endpoint = Some(at(new));
-        assert_eq!(
-            (diff(&observed, &wanted, &mut selector, NOW + Duration::from_secs(30)), selector.take_due_probes()),
-            (vec![], vec![])
-        );
+        assert_eq!(diff(&observed, &wanted, &mut selector, NOW + Duration::from_secs(30)), vec![]);
+        assert_eq!(selector.take_due_probes(), vec![]);
 
         // A peer that sent traffic from its new endpoint is not probed.
         selector.announce(announced(old));
         observed.peers[0].endpoint = Some(at(old));
-        assert_eq!(
-            (diff(&observed, &wanted, &mut selector, NOW + Duration::from_secs(40)), selector.take_due_probes()),
-            (vec![], vec![])
-        );
+        assert_eq!(diff(&observed, &wanted, &mut selector, NOW + Duration::from_secs(40)), vec![]);
+        assert_eq!(selector.take_due_probes(), vec![]);
         assert!(!selector.pending());
     }
 

@@ -398,11 +398,13 @@ mod tests {
         let own = Record { first: Some(7), ..record(&identity, "node1") };
         let mut tags = own.tags(&identity, &keyring(1));
         let unsigned = Record::decode("node1", &tags, &keyring(1)).unwrap();
-        assert_eq!((unsigned.first, unsigned.origin(true)), (None, own.generation));
+        assert_eq!(unsigned.first, None);
+        assert_eq!(unsigned.origin(true), own.generation);
 
         own.add_first(&mut tags);
         assert_eq!(Record::decode("node1", &tags, &keyring(1)), Ok(own.clone()));
-        assert_eq!((own.origin(true), own.origin(false)), (7, own.generation));
+        assert_eq!(own.origin(true), 7);
+        assert_eq!(own.origin(false), own.generation);
 
         let mut full = own.tags(&identity, &keyring(1));
         full.insert("other".to_owned(), "x".repeat(510 - encoded_size(&full)));

@@ -98,7 +98,8 @@ mod tests {
         assert_eq!(sealed.len(), 32 + 32 + 6 + 16);
 
         let (by, text) = open(&to, &sealed).expect("opened");
-        assert_eq!((by, text.as_slice()), (from.wireguard_key(), &b"secret"[..]));
+        assert_eq!(by, from.wireguard_key());
+        assert_eq!(text.as_slice(), &b"secret"[..]);
         assert!(open(&other, &sealed).is_none());
         assert!(open(&from, &sealed).is_none());
 

@@ -134,7 +134,8 @@ mod tests {
         assert!(mounts[0].shared);
         assert!(!mounts[1].shared);
         assert!(mounts[3].shared);
-        assert_eq!((mounts[3].root.as_str(), mounts[3].fstype.as_str()), ("/../..", "cgroup2"));
+        assert_eq!(mounts[3].root.as_str(), "/../..");
+        assert_eq!(mounts[3].fstype.as_str(), "cgroup2");
         assert_eq!(mounts[4].root, "/my disk");
         assert!(mounts[4].has("noexec"));
         assert!(mounts[4].read_only());

@@ -120,7 +120,9 @@ fn groups_start_by_priority_and_name() {
 #[test]
 fn starts_and_stops_keep_their_settings() {
     let rules = unit("startsecs=5\nstartretries=99999999999\nkillasgroup=true").supervisor.unwrap();
-    assert_eq!((rules.start_time, rules.start_retries, rules.kills_group), (Duration::from_secs(5), u32::MAX, true));
+    assert_eq!(rules.start_time, Duration::from_secs(5));
+    assert_eq!(rules.start_retries, u32::MAX);
+    assert!(rules.kills_group);
     let restarts = ["", "autorestart=False", "autorestart=1", "exitcodes=2"].map(|line| unit(line).restart);
     assert_eq!(restarts, [Restart::OnFailure, Restart::Never, Restart::Always, Restart::Always]);
 }
@@ -341,7 +343,8 @@ fn a_procfile_runs_whole_lines_after_its_release() {
     let (_, units) = translated("Procfile", "web: migrate && serve\nrelease: setup\nw:work $PORT\n", 0).unwrap();
     let commands: Vec<_> = units.iter().map(|unit| unit.exec.join("|")).collect();
     assert_eq!(commands, ["setup", "sh|-c|migrate && serve", "sh|-c|exec work $PORT"]);
-    assert_eq!((units[2].needs[0].unit, units[2].env["PORT"].as_str()), (UnitId(0), "5100"));
+    assert_eq!(units[2].needs[0].unit, UnitId(0));
+    assert_eq!(units[2].env["PORT"].as_str(), "5100");
     assert_eq!(Format::of("node.yaml", "name: a"), Format::Table);
 }
 
@@ -361,10 +364,8 @@ fn a_crontab_may_name_users() {
         ("/var/spool/cron/crontabs/www", "cat%a%b", Some("www"), "printf '%s\\n' 'a\nb' | { cat\n}"),
     ] {
         let job = translated(path, &format!("A = 'b'\nCRON_TZ=UTC\n*/5\t* * * *  {line}"), 0).unwrap().1.remove(0);
-        assert_eq!(
-            (job.attributes.user, job.exec[2].as_str()),
-            (user.map(|name| UserOrGroup::Name(name.into())), script)
-        );
+        assert_eq!(job.attributes.user, user.map(|name| UserOrGroup::Name(name.into())));
+        assert_eq!(job.exec[2].as_str(), script);
         assert_eq!([&job.schedule.unwrap(), &job.time_zone.unwrap(), &job.env["A"]], ["*/5 * * * *", "UTC", "b"]);
     }
 }
@@ -446,7 +447,8 @@ fn a_job_starts_in_the_home_of_its_user_only_if_it_runs_as_that_user() {
     // The uid of PID 1, and the job's directory. 33 is `www`, and 7 can change to no other user.
     for (uid, directory) in [(0, "/srv"), (33, "/srv"), (7, "/app")] {
         let job = translated("/etc/crontab", "@reboot www x", uid).unwrap().1.remove(0);
-        assert_eq!((job.attributes.cwd.unwrap().as_str(), job.env.contains_key("LOGNAME")), (directory, uid != 7));
+        assert_eq!(job.attributes.cwd.unwrap().as_str(), directory);
+        assert_eq!(job.env.contains_key("LOGNAME"), uid != 7);
     }
 }
 

@@ -162,7 +162,8 @@ mod tests {
     fn the_entry_comes_first_and_once_and_replaces_no_other() {
         let before = variables(&[("BootOrder", &[2, 0, 0, 0]), ("Boot0000", b"Windows"), ("Boot0001", b"unlisted")]);
         let writes = add_entry(&before, &esp(), "\\A", &[]).unwrap();
-        assert_eq!((writes[0].0.as_str(), writes[1].1.as_slice()), ("Boot0003", &[3, 0, 2, 0, 0, 0][..]));
+        assert_eq!(writes[0].0.as_str(), "Boot0003");
+        assert_eq!(writes[1].1.as_slice(), &[3, 0, 2, 0, 0, 0][..]);
 
         // Only the entry was written, not the order: the same writes are repeated.
         let mut after = before;

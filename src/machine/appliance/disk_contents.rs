@@ -87,7 +87,8 @@ mod tests {
             (Some("ext4"), Bytes::Zeros, "data (ext4)", false),
         ] {
             let contents = Contents::of(signature, None, || bytes);
-            assert_eq!((contents.to_string().as_str(), contents.is_foreign()), (text, is_foreign));
+            assert_eq!(contents.to_string().as_str(), text);
+            assert_eq!(contents.is_foreign(), is_foreign);
         }
     }
 }

@@ -79,6 +79,7 @@ mod tests {
 
         // Neither FAT16 nor a sector of zeros is FAT32.
         start[22] = 1;
-        assert_eq!((ranges(&start), ranges(&[0; 512])), (None, None));
+        assert_eq!(ranges(&start), None);
+        assert_eq!(ranges(&[0; 512]), None);
     }
 }

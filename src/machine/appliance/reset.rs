@@ -82,7 +82,8 @@ mod tests {
         let invited = NodeYaml::parse(invitation.as_bytes()).config;
         assert!(new.gossip_key() == invited.gossip_key(), "the key differs from that in {invitation}");
         assert!(new.k3s == invited.k3s, "k3s differs from that in {invitation}");
-        assert_eq!((new.k3s_role(), new.discovery.bootstrap), (Ok(Some(Role::Server)), None));
+        assert_eq!(new.k3s_role(), Ok(Some(Role::Server)));
+        assert_eq!(new.discovery.bootstrap, None);
         assert_eq!(new.discovery.bootstrap_peers, ["192.0.2.2:7946"]);
         assert_eq!(new.discovery.node_name.as_deref(), Some("007"));
     }

@@ -144,7 +144,8 @@ fn the_status_says_what_is_used() {
     assert!(number("memory") < 64 << 20, "{line}");
     assert!(number("cpu_us") > 0, "{line}");
     assert!(number("cpu_us") < 60_000_000, "{line}");
-    assert_eq!((number("pids"), number("oom_kills")), (1, 0), "{line}");
+    assert_eq!(number("pids"), 1, "{line}");
+    assert_eq!(number("oom_kills"), 0, "{line}");
     assert!(!node.unit("off").contains("usage"), "{}", node.unit("off"));
 }
 

@@ -49,7 +49,8 @@ fn json_output_wraps_all_lines_but_those_of_bare_units() {
     let mut lines: Vec<_> = stdout.lines().map(|line| line.split_once("Z\",").map_or(line, |(_, rest)| rest)).collect();
     lines.sort_unstable();
     let expected = [r#""unit":"db","message":"a \"b\""}"#, r#""unit":"init","level":"info","message":"up"}"#, "{}"];
-    assert_eq!((lines, &*stderr), (expected.into(), ""));
+    assert_eq!(lines, expected.into());
+    assert_eq!(&*stderr, "");
 }
 
 #[test]

@@ -268,10 +268,8 @@ fn check_prints_a_unit_file_of_systemd_as_a_table() {
     let path = path.display().to_string();
 
     let (code, table, stderr) = run(&["check", &path]);
-    assert_eq!(
-        (code, table.as_str()),
-        (78, "[unit.web]\nexec = [\"/usr/bin/web\", \"-p\", \"80\"]\nrestart = \"always\"\n")
-    );
+    assert_eq!(code, 78);
+    assert_eq!(table.as_str(), "[unit.web]\nexec = [\"/usr/bin/web\", \"-p\", \"80\"]\nrestart = \"always\"\n");
     let cause = format!(
         "{path}:1:1: unable to read this file: it is a unit file of systemd; \"initctl check\" of this file prints it as a unit table\n"
     );
@@ -364,7 +362,8 @@ fn the_exit_code_says_whether_the_named_units_are_up() {
     for (state, code) in [("up", 0), ("done", 0), ("skipped", 0), ("off", 3), ("waiting", 3), ("failed", 3)] {
         dir.put(&document(state, Duration::ZERO).to_json());
         let (found, _, err) = run(&["status", "gossip", "--root", dir.root()]);
-        assert_eq!((found, err.as_str()), (code, ""), "{state}");
+        assert_eq!(found, code, "{state}");
+        assert_eq!(err.as_str(), "", "{state}");
     }
     let error =
         "initctl: error: unable to find a unit called \"gosip\": the table has none; did you mean \"gossip\"?\n";
@@ -390,7 +389,8 @@ fn status_of_named_units_shows_their_details() {
     let (code, out, _) = run(&["status", "wg0", "--json", "--root", dir.root()]);
     let one: Status = serde_json::from_str(&out).expect("a document");
     let names: Vec<&str> = one.units.iter().map(|unit| unit.name.as_str()).collect();
-    assert_eq!((code, names), (0, vec!["wg0"]));
+    assert_eq!(code, 0);
+    assert_eq!(names, vec!["wg0"]);
 }
 
 /// The output of initctl on a terminal with this width.

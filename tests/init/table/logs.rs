@@ -211,7 +211,8 @@ fn many_units_take_many_descriptors() {
         .output()
         .expect("bash");
 
-    assert_eq!((String::from_utf8_lossy(&output.stdout).as_ref(), output.stderr.as_slice()), (all.as_str(), &b""[..]));
+    assert_eq!(String::from_utf8_lossy(&output.stdout).as_ref(), all.as_str());
+    assert_eq!(output.stderr.as_slice(), &b""[..]);
 }
 
 #[test]

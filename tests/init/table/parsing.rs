@@ -320,7 +320,8 @@ fn every_key() {
 
     assert_eq!(all.forward, [Signal(libc::SIGWINCH), Signal(RTMIN + 9), Signal(libc::SIGHUP)]);
     assert_eq!(all.passes(Signal(libc::SIGWINCH)), Some(Signal(libc::SIGUSR1)));
-    assert_eq!((all.passes(Signal(RTMIN + 9)), all.passes(Signal(libc::SIGURG))), (None, None));
+    assert_eq!(all.passes(Signal(RTMIN + 9)), None);
+    assert_eq!(all.passes(Signal(libc::SIGURG)), None);
 
     let settings = all.attributes.cgroup.iter().map(|setting| (setting.knob.file(), setting.text.as_str()));
     assert_eq!(
@@ -344,10 +345,13 @@ fn every_key() {
 #[test]
 fn defaults_follow_the_type() {
     let table = good(&["[unit.s]\nexec = [\"s\"]\n[unit.o]\ntype = \"oneshot\"\nexec = [\"o\"]"]);
-    assert_eq!((table.units[0].restart, table.units[0].start_timeout), (Restart::Always, None));
-    assert_eq!((table.units[1].restart, table.units[1].start_timeout), (Restart::OnFailure, None));
+    assert_eq!(table.units[0].restart, Restart::Always);
+    assert_eq!(table.units[0].start_timeout, None);
+    assert_eq!(table.units[1].restart, Restart::OnFailure);
+    assert_eq!(table.units[1].start_timeout, None);
     let table = good(&["[unit.o]\ntype = \"oneshot\"\nexec = [\"o\"]\nstart-timeout = \"none\"\nrestart = \"never\""]);
-    assert_eq!((table.units[0].restart, table.units[0].start_timeout), (Restart::Never, None));
+    assert_eq!(table.units[0].restart, Restart::Never);
+    assert_eq!(table.units[0].start_timeout, None);
 }
 
 #[test]

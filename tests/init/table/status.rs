@@ -186,7 +186,9 @@ fn times_before_the_epoch_and_after_now() {
     let late = UnitView { since: NOW + Duration::from_secs(1), until: Some(Time::ZERO), ..view("a", "up", 0) };
     // The wall clock is at 5 ms, so times in the past would be negative. They become 0.
     let status = Status::new(&[late], None, NOW, 5, &node());
-    assert_eq!((status.units[0].since, status.units[0].until, status.started), (1_005, Some(0), 0));
+    assert_eq!(status.units[0].since, 1_005);
+    assert_eq!(status.units[0].until, Some(0));
+    assert_eq!(status.started, 0);
     assert!(status.table().contains("0ms"));
 }
 

@@ -89,7 +89,8 @@ fn the_first_boot_survives_every_power_cut() {
 #[test]
 fn a_disk_whose_guids_were_changed_before_the_first_boot_becomes_a_node() {
     let mut machine = Machine::new([(STICK, Medium::from_image(2000 * MIB, 0x7700))].into(), 1);
-    assert_eq!((machine.boot(STICK), machine.problems.len()), (Some(Outcome::OnDisk), 0));
+    assert_eq!(machine.boot(STICK), Some(Outcome::OnDisk));
+    assert_eq!(machine.problems.len(), 0);
 }
 
 #[test]
@@ -133,10 +134,8 @@ fn the_data_leaves_a_partition_of_the_owner_alone() {
     assert_eq!(machine.boot(STICK), Some(Outcome::OnDisk));
 
     let disk = machine.media[STICK].probe(STICK);
-    assert_eq!(
-        (disk.partition(7), disk.partition(DATA).map(|data| data.end)),
-        (Some(&owners_partition), Some(owners_partition.start))
-    );
+    assert_eq!(disk.partition(7), Some(&owners_partition));
+    assert_eq!(disk.partition(DATA).map(|data| data.end), Some(owners_partition.start));
 }
 
 #[test]
@@ -228,10 +227,12 @@ fn an_install_does_not_copy_a_foreign_partition_in_the_slot_of_the_bios_partitio
     stick.set_table(&table);
 
     let mut machine = Machine::new([(STICK, stick), (DISK, Medium::empty(3000 * MIB))].into(), 2);
-    assert_eq!((install(&mut machine, false), machine.identity), (Ok(()), Some(identity)));
+    assert_eq!(install(&mut machine, false), Ok(()));
+    assert_eq!(machine.identity, Some(identity));
 
     let disk = &machine.media[DISK];
-    assert_eq!((disk.probe(DISK).partition(BIOS), disk.starts_grub()), (None, Ok(false)));
+    assert_eq!(disk.probe(DISK).partition(BIOS), None);
+    assert_eq!(disk.starts_grub(), Ok(false));
 }
 
 #[test]
@@ -280,11 +281,8 @@ fn no_failed_action_of_an_install_loses_the_node() {
             return;
         }
         assert_eq!(has_one_node(&machine.media, &identity, None), Ok(()), "action {index}");
-        assert_eq!(
-            (machine.boot(STICK), machine.identity.as_ref()),
-            (Some(Outcome::OnDisk), Some(&identity)),
-            "action {index}"
-        );
+        assert_eq!(machine.boot(STICK), Some(Outcome::OnDisk), "action {index}");
+        assert_eq!(machine.identity.as_ref(), Some(&identity), "action {index}");
     }
 }
 
@@ -296,10 +294,8 @@ fn a_unit_does_not_install_again_after_a_failed_move() {
 
     assert!(install(&mut machine, true).is_err());
     assert_eq!(machine.problems, ["unable to move this node to /dev/nvme0n1: I/O error; it stays on the stick"]);
-    assert_eq!(
-        (machine.install(DISK, true), &machine.identity),
-        (Err(Refusal::FailedBefore(DISK.into())), &Some(identity))
-    );
+    assert_eq!(machine.install(DISK, true), Err(Refusal::FailedBefore(DISK.into())));
+    assert_eq!(&machine.identity, &Some(identity));
 
     // The owner follows the advice.
     machine.media.entry(STICK).and_modify(|stick| stick.apply(&Write::Delete("install-failed".to_owned())));
@@ -312,7 +308,8 @@ fn a_disk_that_loses_the_copy_leaves_the_node_on_the_stick() {
     let mut machine = Machine::new([(STICK, stick), (DISK, Medium::empty(3000 * MIB))].into(), 2);
     machine.fault = Fault::FailAll(|action| matches!(action, Action::Check(device) if !device.ends_with("sda3")));
     assert!(install(&mut machine, false).is_err());
-    assert_eq!((machine.node_disk(), &machine.identity), (Some(STICK), &Some(identity)));
+    assert_eq!(machine.node_disk(), Some(STICK));
+    assert_eq!(&machine.identity, &Some(identity));
 }
 
 #[test]

@@ -242,7 +242,8 @@ fn a_world_readable_node_yaml_with_a_key_gets_mode_0600() {
     assert_eq!(result.code, Some(0), "{}", result.err);
     let line = "warning: /etc/cluster-os/node.yaml holds the cluster's key, and other users could read it; its mode is 0600 now\n";
     assert!(result.err.contains(line), "{}", result.err);
-    assert_eq!((node.mode(YAML), node.text(YAML).ends_with(&key)), (0o600, true));
+    assert_eq!(node.mode(YAML), 0o600);
+    assert!(node.text(YAML).ends_with(&key));
 
     assert!(!node.run(&["init"], &[]).err.contains("could read it"));
 }
@@ -293,7 +294,8 @@ fn the_keyring_is_created_once_and_then_overrides_the_configured_key() {
         "{}",
         result.err
     );
-    assert_eq!((node.text(KEYRING), node.mode(KEYRING)), (format!("[\n  \"{KEY}\"\n]"), 0o600));
+    assert_eq!(node.text(KEYRING), format!("[\n  \"{KEY}\"\n]"));
+    assert_eq!(node.mode(KEYRING), 0o600);
     let serf = node.text(SERF);
     assert!(!serf.contains(KEY), "{serf}");
     assert!(serf.contains("\"keyring_file\": "), "{serf}");

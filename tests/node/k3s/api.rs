@@ -77,9 +77,11 @@ fn the_status_has_the_state_in_kubernetes() {
     (0..3).for_each(|_| drop(sandbox.run(&["status", "--check"])));
     assert_eq!(node_requests(), before + 1);
     set_node(&sandbox, false, &broken);
-    assert_eq!((state(&sandbox)["ready"].as_bool(), node_requests()), (Some(false), before + 2));
+    assert_eq!(state(&sandbox)["ready"].as_bool(), Some(false));
+    assert_eq!(node_requests(), before + 2);
     let result = sandbox.run(&["status", "--check"]);
-    assert_eq!((result.code, node_requests()), (Some(1), before + 3), "{}", result.err);
+    assert_eq!(result.code, Some(1), "{}", result.err);
+    assert_eq!(node_requests(), before + 3, "{}", result.err);
 
     set_node(&sandbox, true, &json!([{"type": "MemoryPressure", "status": "True"}, ready[0]]));
     assert_eq!(state(&sandbox), json!({"ready": true, "pressure": ["MemoryPressure"], "cordoned": true}));
@@ -106,7 +108,8 @@ fn an_api_timeout_keeps_the_cached_ready_state() {
     // This script removes itself, so only the first of the two requests gets HTTP 429.
     sandbox.write("api.sh", r#"rm "$STAND_IN_API.sh"; printf 'HTTP/1.0 429 Too Many Requests\r\n\r\n'"#);
     let before = sandbox.text("api").lines().count();
-    assert_eq!((state(&sandbox), sandbox.text("api").lines().count()), (json!({"ready": true}), before + 2));
+    assert_eq!(state(&sandbox), json!({"ready": true}));
+    assert_eq!(sandbox.text("api").lines().count(), before + 2);
 
     // An error from the API is evidence of a fault, so the cached answer "ready" no longer counts after it.
     sandbox.write("api.sh", "echo starting; exit 1");

@@ -84,7 +84,9 @@ fn it_is_up_when_it_says_so_and_an_end_is_a_failure() {
     let containerd = children_of(main);
     let is_shim = |pid: &i32| *pid != main && !containerd.contains(pid);
     let shims: Vec<i32> = tree.procs("k3s.service").into_iter().filter(is_shim).collect();
-    assert_eq!((pods.len(), shims.len(), containerd.len()), (1, 1, 1), "{}", node.read("out"));
+    assert_eq!(pods.len(), 1, "{}", node.read("out"));
+    assert_eq!(shims.len(), 1, "{}", node.read("out"));
+    assert_eq!(containerd.len(), 1, "{}", node.read("out"));
 
     // k3s exits with 0, which counts as a failure, and is restarted. The pods and shims stay.
     std::fs::write(&fail_file, "").expect("written");

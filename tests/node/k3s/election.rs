@@ -269,7 +269,8 @@ fn a_server_votes_once_and_begins_with_the_votes_of_all() {
     sandbox.write("run/cluster-os/peers.json", &peers(&format!("3{mark}")));
     assert_eq!(child.wait().expect("it ends").code(), Some(0), "{}", sandbox.text("err"));
     assert!(sandbox.text("etc/rancher/k3s/config.yaml").contains("cluster-init: true"));
-    assert_eq!((sandbox.text(vote).trim(), sandbox.text(tag).as_str()), (&*mark, "server\n"));
+    assert_eq!(sandbox.text(vote).trim(), &*mark);
+    assert_eq!(sandbox.text(tag).as_str(), "server\n");
 }
 
 /// Tags: host, guest-slow

@@ -135,7 +135,8 @@ fn a_password_that_a_power_cut_has_emptied() {
     let path = "etc/rancher/node/password";
     assert_starts(&sandbox);
     // The password has 32 characters and a newline.
-    assert_eq!((sandbox.text(path).len(), sandbox.mode(path)), (33, 0o600));
+    assert_eq!(sandbox.text(path).len(), 33);
+    assert_eq!(sandbox.mode(path), 0o600);
 
     for empty in ["", "\0\0"] {
         sandbox.write(path, empty);

@@ -115,6 +115,7 @@ fn clear_spares_a_running_pod_that_has_no_shim() {
     let result = sandbox.run(&["k3s", "--clear"]);
     let alive = living(&sandbox);
     alive.iter().for_each(|pid| kit::kill(*pid, libc::SIGKILL));
-    assert_eq!((result.code, alive.len()), (Some(0), 1), "{}", result.err);
+    assert_eq!(result.code, Some(0), "{}", result.err);
+    assert_eq!(alive.len(), 1, "{}", result.err);
     assert!(result.err.contains("info: pods run here: nothing of theirs is removed\n"), "{}", result.err);
 }

@@ -158,7 +158,8 @@ fn the_check_option_changes_no_file() {
     let result = sandbox.run(&["k3s", "--check", "--json"]);
     let json: serde_json::Value = serde_json::from_str(&result.out).expect("JSON");
     let findings = json["findings"].as_array().expect("findings");
-    assert_eq!((findings.len(), json["role"].as_str()), (33, Some("server")));
+    assert_eq!(findings.len(), 33);
+    assert_eq!(json["role"].as_str(), Some("server"));
     assert!(files(&sandbox.root) == before, "something was changed");
 
     sandbox.wg0 = false;

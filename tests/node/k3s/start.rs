@@ -57,7 +57,8 @@ fn the_first_server() {
     assert_eq!(sandbox.text("run/cluster-os/k3s-token"), TOKEN);
     assert!(!yaml.contains(TOKEN), "{yaml}");
     assert!(!yaml.contains(KEY), "{yaml}");
-    assert_eq!((sandbox.mode("etc/rancher/k3s/config.yaml"), sandbox.mode("run/cluster-os/k3s-token")), (0o600, 0o600));
+    assert_eq!(sandbox.mode("etc/rancher/k3s/config.yaml"), 0o600);
+    assert_eq!(sandbox.mode("run/cluster-os/k3s-token"), 0o600);
 
     let log = sandbox.text("err");
     let line = "info: K3S: condition: enabled, every need met or overridden; server node1 begins the cluster; binary ";
@@ -383,11 +384,13 @@ fn only_an_enabled_server_has_the_gossip_tag_of_k3s() {
 
     // `init` alone also sets the tag, since the stand-in is already in /bin.
     let result = sandbox.run(&["init"]);
-    assert_eq!((result.code, tag(&sandbox).as_deref()), (Some(0), Some("server")), "{}", result.err);
+    assert_eq!(result.code, Some(0), "{}", result.err);
+    assert_eq!(tag(&sandbox).as_deref(), Some("server"), "{}", result.err);
 
     sandbox.set("NODE_K3S_ENABLED", "false");
     let result = sandbox.run(&["init"]);
-    assert_eq!((result.code, tag(&sandbox)), (Some(0), None), "{}", result.err);
+    assert_eq!(result.code, Some(0), "{}", result.err);
+    assert_eq!(tag(&sandbox), None, "{}", result.err);
 }
 
 /// Why user namespaces cannot be tested here; `None` if they can.

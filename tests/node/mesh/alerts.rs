@@ -59,7 +59,8 @@ fn a_sender_that_loses_its_power_is_reported_and_then_its_recovery() {
     cluster.power_on(1, off);
     let post = receiver.awaits(": it is back");
     assert!(post.starts_with(&format!("{}: recovered", names[0])), "{post}");
-    assert_eq!((receiver.posts(": missing").len(), receiver.posts("a new member")), (1, vec![]));
+    assert_eq!(receiver.posts(": missing").len(), 1);
+    assert_eq!(receiver.posts("a new member"), vec![]);
 
     for number in [2, 3] {
         let (_, archive, _) = cluster[number].cli(&["support", "-"]);

@@ -96,7 +96,8 @@ fn a_node_whose_clock_is_a_day_back_is_connected_within_ten_seconds() {
     let two = RunningNode::start(node, "192.0.2.2");
     wait_until("it knows its peer", EVENTUALLY, || !two.node.dump().peers.is_empty());
     assert!(!two.node.reaches(&one.node), "what is there to be done?");
-    assert_eq!((recreations(), two.node.dump().peers[0].handshake), (0, None));
+    assert_eq!(recreations(), 0);
+    assert_eq!(two.node.dump().peers[0].handshake, None);
 
     // A new boot id simulates a reboot.
     let mut node = kill_and_delete_clock_file(two);

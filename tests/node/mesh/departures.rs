@@ -29,7 +29,8 @@ fn one_command_expels_the_nodes_that_left_and_none_that_failed() {
 
     let done: Value = serde_json::from_str(&cluster.run(1, &["expel", "--left", "--force", "--json"])).expect("JSON");
 
-    assert_eq!((&done["left"], &done["away"]), (&json!(names), &json!([failed.interface])));
+    assert_eq!(&done["left"], &json!(names));
+    assert_eq!(&done["away"], &json!([failed.interface]));
     let [third, _] = left;
     cluster.power_on(2, failed);
     cluster.power_on(3, third);

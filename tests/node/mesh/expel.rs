@@ -80,21 +80,17 @@ fn a_stolen_node_is_out_for_good() {
     assert_eq!(expel_with_k3s(&running_nodes[0], &names[2], 1)["kubernetes"], "by hand");
     let done = expel_with_k3s(&running_nodes[0], &names[2], 0);
     assert_eq!(done["kubernetes"], "deleted");
-    assert_eq!(
-        (&done["k3s"]["holds"][0]["what"], &done["k3s"]["api_port"]),
-        (&"token".into(), &"open".into()),
-        "{done}"
-    );
-    assert_eq!((&done["expelled"], done["nodes"].as_array().map(Vec::len)), (&names[2].clone().into(), Some(2)));
+    assert_eq!(&done["k3s"]["holds"][0]["what"], &"token".into(), "{done}");
+    assert_eq!(&done["k3s"]["api_port"], &"open".into(), "{done}");
+    assert_eq!(&done["expelled"], &names[2].clone().into());
+    assert_eq!(done["nodes"].as_array().map(Vec::len), Some(2));
     let key = done["key"].as_str().expect("a key");
 
     // The remaining nodes have only the new key. The stolen node has only the old one, and reports that it was
     // expelled.
     let new = state_file(&running_nodes[0], "keyring");
-    assert_eq!(
-        (state_file(&running_nodes[1], "keyring"), state_file(&running_nodes[2], "keyring")),
-        (new.clone(), old.clone())
-    );
+    assert_eq!(state_file(&running_nodes[1], "keyring"), new.clone());
+    assert_eq!(state_file(&running_nodes[2], "keyring"), old.clone());
     assert!(!new.contains(old.split('"').nth(1).expect("a key")));
     wait_until("its tunnels are closed", SETTLE_TIMEOUT, || {
         running_nodes[..2].iter().all(|running| running.node.dump().peers.len() == 1)

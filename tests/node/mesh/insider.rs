@@ -228,7 +228,8 @@ fn the_clusters_key_alone_gives_no_access_to_a_member() {
         assert_eq!(after[fact], before[fact], "{fact}: {before} {after}");
     }
     let own = &report(victim)["self"];
-    assert_eq!((&own["address"], &own["name"]), (&Value::from(victim.node.address.to_string()), &Value::from(name)));
+    assert_eq!(&own["address"], &Value::from(victim.node.address.to_string()));
+    assert_eq!(&own["name"], &Value::from(name));
     for running in &running_nodes {
         assert_eq!(running.node.dump().peers.len(), 2, "{:?}", running.node.dump());
     }

@@ -107,7 +107,8 @@ fn a_change_to_a_port_in_use_fails_and_keeps_the_old_port() {
     let _taken = node.namespace.enter(|| UdpSocket::bind("0.0.0.0:51999")).expect("the port");
     let error = node.with_device(async |device| device.configure(None, Some(51999)).await.expect_err("taken"));
     let message = "UDP port 51999 is taken by another program; stop it, or choose another port with WIREGUARD_PORT";
-    assert_eq!((error.to_string().as_str(), node.dump().port), (message, 51820));
+    assert_eq!(error.to_string().as_str(), message);
+    assert_eq!(node.dump().port, 51820);
 }
 
 /// To delete an interface, the kernel needs about 12 ms for each peer that it still has.

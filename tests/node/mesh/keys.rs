@@ -119,7 +119,8 @@ fn listed(of: &RunningNode) -> Vec<(String, u64, u64)> {
     let (code, out, err) = of.cli(&["keys", "list", "--json"]);
     assert_eq!((code, err.as_str()), (Some(0), ""), "{out}");
     let listing: Value = serde_json::from_str(&out).expect("JSON");
-    assert_eq!((&listing["nodes"], &listing["answered"]), (&2.into(), &2.into()), "{out}");
+    assert_eq!(&listing["nodes"], &2.into(), "{out}");
+    assert_eq!(&listing["answered"], &2.into(), "{out}");
     let number = |value: &Value| value.as_u64().expect("a number");
     let row = |row: &Value| (row["key"].as_str().expect("text").to_owned(), number(&row["held"]), number(&row["used"]));
     listing["keys"].as_array().expect("keys").iter().map(row).collect()
@@ -208,7 +209,8 @@ fn the_key_changes(second: Gossip) {
     one.node.with_device(async |device| device.apply(&anew).await.expect("made anew"));
     wait_until("another session", SETTLE_TIMEOUT, || one.node.reaches(&two.node));
     assert_ne!(peer(one).handshake, None);
-    assert_eq!((peer(one).psk, peer(two).psk), (last.clone(), last));
+    assert_eq!(peer(one).psk, last.clone());
+    assert_eq!(peer(two).psk, last);
 
     let keyring = |running: &RunningNode| running.node.root.join("var/lib/cluster-os/keyring");
     let text = kit::read(keyring(one)).expect("a keyring");
@@ -269,12 +271,10 @@ fn a_key_change_that_would_lock_a_node_out_is_refused() {
     two.gossip.signal(libc::SIGSTOP);
     await_failure(one, two);
     let (code, list) = run_keys(&["list"]);
+    assert_eq!(code, Some(0));
     assert_eq!(
-        (code, list.as_str()),
-        (
-            Some(0),
-            "KEY       HELD BY         USED BY\nd33459ed  1 of 1          1\nnode2 does not answer gossip: what is held there is not known\n"
-        )
+        list.as_str(),
+        "KEY       HELD BY         USED BY\nd33459ed  1 of 1          1\nnode2 does not answer gossip: what is held there is not known\n"
     );
     assert_eq!(kit::read(one.node.root.join("var/lib/cluster-os/keyring")).expect("a keyring"), text);
 

@@ -13,10 +13,8 @@ use kit::{EVENTUALLY, wait_until};
 /// Checks the error and the exit code of `wg0`, which must have created nothing.
 fn refused(node: &Node, output: &Output, code: i32, cause: &str) {
     let expected = format!("node-agent: error: unable to bring up {}: {cause}\n", node.interface);
-    assert_eq!(
-        (String::from_utf8_lossy(&output.stderr).as_ref(), output.status.code()),
-        (expected.as_str(), Some(code))
-    );
+    assert_eq!(String::from_utf8_lossy(&output.stderr).as_ref(), expected.as_str());
+    assert_eq!(output.status.code(), Some(code));
     assert_eq!(node.index(), None);
     assert!(!node.socket().exists());
 }
@@ -77,7 +75,8 @@ fn with_a_taken_port() {
         node.interface
     );
     let text = String::from_utf8_lossy(&output.stderr);
-    assert_eq!((text.as_ref(), output.status.code()), (expected.as_str(), Some(1)));
+    assert_eq!(text.as_ref(), expected.as_str());
+    assert_eq!(output.status.code(), Some(1));
 
     drop(taken);
     // A child that another test forks has a copy of the socket until its exec.
@@ -112,7 +111,8 @@ fn a_link_that_is_not_ours() {
         );
         let text = String::from_utf8_lossy(&output.stderr);
 
-        assert_eq!((text.as_ref(), output.status.code()), (expected.as_str(), Some(78)));
+        assert_eq!(text.as_ref(), expected.as_str());
+        assert_eq!(output.status.code(), Some(78));
         assert!(node.index().is_some());
     }
 }
@@ -121,7 +121,8 @@ fn a_link_that_is_not_ours() {
 fn assert_overlap(node: &Node, clash: &str) {
     let output = node.run(&["wg0"]);
     let expected = format!("node-agent: error: unable to bring up {}: {clash}\n", node.interface);
-    assert_eq!((String::from_utf8_lossy(&output.stderr).as_ref(), output.status.code()), (expected.as_str(), Some(78)));
+    assert_eq!(String::from_utf8_lossy(&output.stderr).as_ref(), expected.as_str());
+    assert_eq!(output.status.code(), Some(78));
     assert_eq!(node.index(), None);
     assert!(!node.socket().exists());
 }

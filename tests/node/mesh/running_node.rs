@@ -269,7 +269,8 @@ fn a_node_joins_has_a_name_and_leaves() {
     assert_eq!(two.cli(&["join", "192.0.2.1"]), (Some(0), joined, String::new()));
 
     let again = two.cli(&["join", "192.0.2.1", "192.0.2.77:1", "--json"]);
-    assert_eq!((again.0, json(&again.1)), (Some(0), json!({ "version": 1, "asked": 2, "answered": 1 })));
+    assert_eq!(again.0, Some(0));
+    assert_eq!(json(&again.1), json!({ "version": 1, "asked": 2, "answered": 1 }));
 
     wait_until("each has the other's name", SETTLE_TIMEOUT, || {
         one.hosts().contains(&hosts_line(&two)) && two.hosts().contains(&hosts_line(&one))

@@ -54,7 +54,8 @@ pub fn rolls_back(machine: &Machine, version: &str, check: Check) -> String {
 
     eventually("the report", || machine.status().contains(&format!("{version} did not become good")));
     let Baseline { failed, has_verdict, .. } = baseline(machine);
-    assert_eq!((failed, has_verdict), (Some(check), true));
+    assert_eq!(failed, Some(check));
+    assert!(has_verdict);
     machine.status()
 }
 

@@ -46,7 +46,8 @@ fn two_nodes_reach_each_other_and_nothing_is_done_twice() {
     assert_eq!(one.reconcile(&[two.peer("192.0.2.2:51820")]), []);
     assert_eq!(two.reconcile(&[one.peer("192.0.2.1:51820")]), []);
     let seen = one.dump();
-    assert_eq!((seen.public_key, seen.port), (Some(one.key), 51820));
+    assert_eq!(seen.public_key, Some(one.key));
+    assert_eq!(seen.port, 51820);
     assert!(seen.peers[0].handshake.is_some(), "{seen:?}");
     assert!(seen.peers[0].rx > 0, "{seen:?}");
     assert!(seen.peers[0].tx > 0, "{seen:?}");

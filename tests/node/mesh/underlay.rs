@@ -119,7 +119,8 @@ fn the_hosts_ipv6_forwarding_is_turned_off_again_unless_another_program_has_set_
                 fs::write(path("all"), "1").expect("a setting");
             }
             forwarding::restore_host_ipv6(&mark).expect("restored");
-            assert_eq!((state(), mark.exists()), ([is_wanted; 2], false));
+            assert_eq!(state(), [is_wanted; 2]);
+            assert!(!mark.exists());
         }
     });
 }

@@ -63,5 +63,6 @@ fn the_peak_allocation_is_counted() {
         drop(vec![0_u8; 10_000]);
         vec![0_u8; 1000]
     });
-    assert_eq!((kept.len(), max), (1000, 10_000));
+    assert_eq!(kept.len(), 1000);
+    assert_eq!(max, 10_000);
 }

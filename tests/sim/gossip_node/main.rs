@@ -106,7 +106,8 @@ fn a_network_that_was_cut_until_members_were_forgotten_is_one_again() {
     cluster(&mut world, 4, |setup| setup.serf.reconnect_timeout = 10 * MINUTE);
     (0..4).for_each(|at| world.side(at, at / 2));
     world.run(15 * MINUTE);
-    assert_eq!((world.status(0, 2), world.status(2, 0)), (None, None));
+    assert_eq!(world.status(0, 2), None);
+    assert_eq!(world.status(2, 0), None);
     (0..4).for_each(|at| world.side(at, 0));
     world.until("all see all again", 6 * MINUTE, |world| world.all_see(0..4, Status::Alive));
 }
@@ -121,7 +122,8 @@ fn losing_the_seed_makes_no_node_exit() {
 
     world.kill(0);
     world.run(30 * MINUTE);
-    assert_eq!((world.status(1, 0), world.status(1, 2)), (None, Some(Status::Alive)));
+    assert_eq!(world.status(1, 0), None);
+    assert_eq!(world.status(1, 2), Some(Status::Alive));
 
     // A node with members does not try its seeds every few seconds.
     let join_count = |world: &World| world.hosts[1].log.iter().filter(|line| line.contains("agent: joining: ")).count();
@@ -135,7 +137,8 @@ fn losing_the_seed_makes_no_node_exit() {
     let before = join_count(&world);
     world.run(2 * MINUTE);
     assert!(join_count(&world) - before >= 3, "{}", join_count(&world) - before);
-    assert_eq!((world.hosts[1].exit, world.hosts[2].exit), (None, None));
+    assert_eq!(world.hosts[1].exit, None);
+    assert_eq!(world.hosts[2].exit, None);
 }
 
 #[test]
@@ -155,7 +158,8 @@ fn seeds_that_were_joined_are_not_asked_again() {
         world.run(30 * MINUTE);
         world.kill(2);
         world.run(30 * MINUTE);
-        assert_eq!((world.status(1, 0), world.status(1, 2)), (None, None));
+        assert_eq!(world.status(1, 0), None);
+        assert_eq!(world.status(1, 2), None);
         assert_eq!(join_count(&world) > before, keep_joining);
     }
 }
@@ -313,7 +317,8 @@ fn replayed_messages_are_dropped_and_logged_with_their_sender() {
     };
     let sent: Vec<_> =
         (0..1000).map(|_| answers(node, Event::Datagram { from: address(99), bytes: &datagram })).collect();
-    assert_eq!((sent[0], sent.iter().sum::<usize>()), (1, 1), "a ping is answered once");
+    assert_eq!(sent[0], 1, "a ping is answered once");
+    assert_eq!(sent.iter().sum::<usize>(), 1, "a ping is answered once");
     let replies = [98, 97].map(|from| {
         let conn_id = node.accept(now, address(from)).expect("below the connection limit");
         answers(node, Event::Received { conn_id, bytes: &stream });

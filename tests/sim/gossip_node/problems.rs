@@ -33,7 +33,8 @@ fn both_sides_of_a_join_with_another_key_report_it_also_to_a_later_subscriber() 
 
     world.run(Duration::from_secs(30));
     let [Problem::UnknownKey(Some(from))] = received(&world, 0, early)[..] else { panic!("not one unknown key") };
-    assert_eq!((from.ip(), received(&world, 0, other)), (address(1).ip(), vec![]));
+    assert_eq!(from.ip(), address(1).ip());
+    assert_eq!(received(&world, 0, other), vec![]);
 
     let late = subscribe(&mut world, 1);
     let failure = JoinFailure { target: "10.0.0.0".to_owned(), connected: true, cause: Cause::Closed };

@@ -55,7 +55,8 @@ fn a_cluster_converges_and_each_change_touches_only_the_necessary_peers() {
     cluster.pass(KEEPALIVE);
     let cost = cluster.change("it listens on another port", |cluster| cluster.announce(3, 4242));
     // Packets arrive from the new port, and WireGuard changes the endpoint by itself.
-    assert_eq!((cost.operations, cost.dropped), (0, 0), "nothing is written over a session that lives");
+    assert_eq!(cost.operations, 0, "nothing is written over a session that lives");
+    assert_eq!(cost.dropped, 0, "nothing is written over a session that lives");
     figures.add("one listens on another port", cost);
 
     let cost = cluster.change("it is killed", |cluster| cluster.kill(5));
@@ -64,11 +65,13 @@ fn a_cluster_converges_and_each_change_touches_only_the_necessary_peers() {
 
     let cost = cluster.change("it is back", |cluster| cluster.back(5));
     // The device is unchanged: it belongs to the kernel and outlives the agent.
-    assert_eq!((cost.operations, cost.dropped), (0, 0), "it is as it was");
+    assert_eq!(cost.operations, 0, "it is as it was");
+    assert_eq!(cost.dropped, 0, "it is as it was");
     figures.add("it is back", cost);
 
     let cost = cluster.change("it leaves", |cluster| cluster.leave(7));
-    assert_eq!((cost.operations, cost.dropped), (nodes, nodes), "every node closes one tunnel");
+    assert_eq!(cost.operations, nodes, "every node closes one tunnel");
+    assert_eq!(cost.dropped, nodes, "every node closes one tunnel");
     figures.add("one leaves", cost);
 
     let cost = cluster.split(2 * MINUTE);

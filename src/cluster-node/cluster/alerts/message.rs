@@ -151,7 +151,8 @@ mod tests {
             let findings = |part: &Message| if let Message::Findings(all) = part { all.clone() } else { Vec::new() };
             health.clone().with(parts.iter().flat_map(findings).collect())
         };
-        assert_eq!((whole(&parts).findings.len(), whole(&parts).is_partial), (30, false));
+        assert_eq!(whole(&parts).findings.len(), 30);
+        assert!(!whole(&parts).is_partial);
         assert!(whole(&parts[1..]).is_partial);
     }
 }

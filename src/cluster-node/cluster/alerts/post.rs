@@ -221,7 +221,8 @@ mod tests {
         let slack = parsed("https://Hooks.Slack.com/services/T/B/X");
         assert!(!slack.to_string().contains(['<', '>']), "{slack}");
         assert!(slack["text"].as_str().unwrap().contains(" &amp; "), "{slack}");
-        assert_eq!((&slack["mrkdwn"], &slack["blocks"][0]["text"]["type"]), (&json!(false), &json!("plain_text")));
+        assert_eq!(&slack["mrkdwn"], &json!(false));
+        assert_eq!(&slack["blocks"][0]["text"]["type"], &json!("plain_text"));
 
         let content = "```\n_here_: <!channel> ''' [x](http:/ /e) & @everyone\n(sent by a)\n```";
         let discord = json!({"content": content, "allowed_mentions": {"parse": []}, "flags": 4});

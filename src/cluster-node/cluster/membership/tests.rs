@@ -169,7 +169,8 @@ fn a_stranger_cannot_join_by_a_key_of_its_own() {
 
     assert!(response.report.is_none(), "{response:?}");
     assert!(response.statements.is_empty(), "{response:?}");
-    assert_eq!((one.members(), one.0.ledger.entries().count()), (vec!["node1", "node2"], 2));
+    assert_eq!(one.members(), vec!["node1", "node2"]);
+    assert_eq!(one.0.ledger.entries().count(), 2);
 }
 
 #[test]
@@ -203,7 +204,8 @@ fn concurrent_barriers_leave_no_key_to_use() {
     one.expel("node3").unwrap();
     two.expel("node4").unwrap();
     one.receive_from(&two);
-    assert_eq!((one.members(), one.0.ledger.target()), (vec!["node1", "node2"], None));
+    assert_eq!(one.members(), vec!["node1", "node2"]);
+    assert_eq!(one.0.ledger.target(), None);
     assert_eq!(one.0.status().exposed_to, ["node3", "node4"]);
 }
 
@@ -222,7 +224,8 @@ fn an_expulsion_by_an_expelled_node_is_valid_only_if_a_witness_had_it_first() {
 
         four.at(40_000).receive_from(&one);
         one.receive_from(&four);
-        assert_eq!((one.members(), four.members()), (members.clone(), members));
+        assert_eq!(one.members(), members.clone());
+        assert_eq!(four.members(), members);
     }
 }
 
@@ -248,7 +251,8 @@ fn a_late_expulsion_is_not_upheld_by_a_witness_that_missed_the_earlier_barrier()
     one.at(50_000).receive_from(&four);
     four.at(50_000).receive_from(&one);
     let members = vec!["node1", "node2", "node4", "node5"];
-    assert_eq!((one.members(), four.members()), (members.clone(), members));
+    assert_eq!(one.members(), members.clone());
+    assert_eq!(four.members(), members);
 }
 
 #[test]
@@ -277,7 +281,8 @@ fn a_node_that_rotates_before_it_has_met_its_cluster_excludes_no_member() {
     new.rotate();
     let mut one = Node::new(1, &[2, 5]);
     one.receive_from(&new);
-    assert_eq!((one.members(), one.0.status().standing), (vec!["node1", "node2", "node5"], Standing::Member));
+    assert_eq!(one.members(), vec!["node1", "node2", "node5"]);
+    assert_eq!(one.0.status().standing, Standing::Member);
 }
 
 #[test]
@@ -305,7 +310,8 @@ fn the_statements_of_a_former_cluster_do_not_follow_a_node() {
     one.meet(&[1, 2], &key(9));
 
     assert!(one.response_to(&three).report.is_none());
-    assert_eq!((one.members(), one.0.ledger.target()), (vec!["node1", "node2"], None));
+    assert_eq!(one.members(), vec!["node1", "node2"]);
+    assert_eq!(one.0.ledger.target(), None);
 }
 
 #[test]
@@ -320,7 +326,8 @@ fn a_node_that_has_nothing_but_a_later_key_finds_its_cluster_by_it() {
     one.expel("node3").unwrap();
 
     assert!(two.response_to(&one).report.is_some());
-    assert_eq!((two.members(), two.0.ledger.target()), (vec!["node1", "node2", "node4"], one.0.ledger.target()));
+    assert_eq!(two.members(), vec!["node1", "node2", "node4"]);
+    assert_eq!(two.0.ledger.target(), one.0.ledger.target());
 }
 
 #[test]
@@ -388,7 +395,8 @@ fn expelling_a_name_expels_every_identity_whose_latest_name_it_is() {
     assert_eq!(one.expel(identity(6).node_id().as_str()), Ok(1));
     assert_eq!(one.expel("box"), Ok(2));
     let count = one.0.ledger.entries().count();
-    assert_eq!((one.expel("box"), one.0.ledger.entries().count()), (Ok(2), count));
+    assert_eq!(one.expel("box"), Ok(2));
+    assert_eq!(one.0.ledger.entries().count(), count);
     assert_eq!(one.members(), ["new", "node1", "node2"]);
 }
 
@@ -398,7 +406,8 @@ fn a_failed_member_of_an_older_version_holds_up_a_rotation_but_no_expulsion() {
     let older = Member { status: Status::Failed, ..member(&record(&identity(2), "node2"), &identity(2)) };
     one.0.set_members(one.0.now, Some(&[announced(1, &key(7)), older]));
     let refused = one.0.execute(Command::Rotate { serf_agents: Vec::new(), force: true });
-    assert_eq!((refused, one.expel("node3")), (Err(Refused::OlderAway(vec!["node2".to_owned()])), Ok(1)));
+    assert_eq!(refused, Err(Refused::OlderAway(vec!["node2".to_owned()])));
+    assert_eq!(one.expel("node3"), Ok(1));
 }
 
 #[test]
@@ -406,7 +415,8 @@ fn a_full_ledger_refuses_a_rotation_and_still_takes_an_expulsion() {
     let mut one = Node::new(1, &[2]);
     let rotation = Command::Rotate { serf_agents: vec!["a".repeat(MAX_ROUTINE_BYTES)], force: true };
     one.0.execute(rotation.clone()).unwrap();
-    assert_eq!((one.0.execute(rotation), one.0.status().full), (Err(Refused::Full), true));
+    assert_eq!(one.0.execute(rotation), Err(Refused::Full));
+    assert!(one.0.status().full);
     assert_eq!(one.expel("node2"), Ok(1));
 }
 
@@ -466,7 +476,8 @@ fn the_stored_format_stays_readable() {
     // The key 7 is the cluster's first one.
     let alone = Stored::new(key(8));
     let other = key(9);
-    assert_eq!((read.classify(&key(7), None), read.classify(&other, None)), (Configured::Older, Configured::New));
+    assert_eq!(read.classify(&key(7), None), Configured::Older);
+    assert_eq!(read.classify(&other, None), Configured::New);
     assert_eq!(alone.classify(&key(7), Some(&read)), Configured::Back);
     assert_eq!(read.classify(&key(8), Some(&alone)), Configured::Older);
 }

@@ -244,7 +244,8 @@ fn a_node_with_an_etcd_settles_at_once_unless_it_is_a_copy() {
     let original = Record { settled: true, generation: 5, ..record(&identity(1), "original") };
     fake.handle(Event::Members(vec![node(1), node(2), signed(1, &original)]));
     fake.pass(60);
-    assert_eq!((fake.reconciler.own().settled, fake.peers()), (false, 0));
+    assert!(!fake.reconciler.own().settled);
+    assert_eq!(fake.peers(), 0);
 }
 
 #[test]
@@ -331,10 +332,8 @@ fn a_dns_target_is_resolved_only_while_a_member_is_missing_even_if_gossip_forgot
     fake.handle(Event::Members(vec![node(1), node(2)]));
     fake.pass(3600);
     let [missing] = fake.reconciler.sightings().missing() else { panic!("not one missing member") };
-    assert_eq!(
-        (missing.name.as_str(), missing.last_seen),
-        ("node3", Some(UnixTime::from_secs(START.unix_secs() + 60)))
-    );
+    assert_eq!(missing.name.as_str(), "node3");
+    assert_eq!(missing.last_seen, Some(UnixTime::from_secs(START.unix_secs() + 60)));
     // About one lookup every 30 s during that hour, and more at its beginning.
     assert!((120..160).contains(&fake.take(|action| *action == lookup).len()));
 
@@ -374,7 +373,8 @@ fn new_keys_renew_the_record_once() {
         fake.handle(Event::Keys { keyring: Some(keys.clone()), expelled: None });
     }
     let announced = Record::decode("node1", fake.reconciler.tags(), &keys).unwrap();
-    assert_eq!((announced.keys, announced.generation), (keys.fingerprints(), START.unix_secs()));
+    assert_eq!(announced.keys, keys.fingerprints());
+    assert_eq!(announced.generation, START.unix_secs());
     assert_eq!(fake.take(|action| matches!(action, Action::Announce(_))), [0]);
 }
 
@@ -428,7 +428,9 @@ fn a_clock_that_is_set_back_begins_a_new_run_with_a_newer_record() {
     fake.handle(Event::Wake);
     assert!(fake.has_done(&Action::Log(Notice::ClockSetBack)));
     let own = fake.reconciler.own();
-    assert_eq!((own.boot_id, own.set_back, own.generation), (Some(8), 1, 11));
+    assert_eq!(own.boot_id, Some(8));
+    assert_eq!(own.set_back, 1);
+    assert_eq!(own.generation, 11);
 }
 
 #[test]
@@ -444,7 +446,8 @@ fn the_version_is_announced_outside_the_signature_if_there_is_space() {
     // A changed version leaves the signature valid, and one with control characters is not shown.
     let record = Record::decode("node1", &tags, &keyring()).unwrap();
     tags.insert(SOFTWARE_TAG.to_owned(), "\x1b[2J".to_owned());
-    assert_eq!((Record::decode("node1", &tags, &keyring()), announced(&tags, SOFTWARE_TAG)), (Ok(record), None));
+    assert_eq!(Record::decode("node1", &tags, &keyring()), Ok(record));
+    assert_eq!(announced(&tags, SOFTWARE_TAG), None);
 
     // The version displaces no other tag.
     let large = OwnRecord { version: Some("1".repeat(300)), ..own.clone() };

@@ -278,18 +278,22 @@ mod tests {
             let mut joins = Joins::default();
             let targets = ["nowhere", "127.0.0.1:1", "x y"].map(str::to_owned);
             let (id, lookups) = joins.begin(Origin::Start, &targets, 7946);
-            assert_eq!((lookups.len(), joins.outcome(id)), (2, None));
+            assert_eq!(lookups.len(), 2);
+            assert_eq!(joins.outcome(id), None);
 
             joins.found(lookups[1].0, Ok(vec!["127.0.0.1:1".parse().unwrap()]));
             joins.found(lookups[0].0, Err("lookup nowhere: no such host".to_owned()));
             let attempt = joins.attempt(id).unwrap();
             assert_eq!(attempt, Attempt { join: id, target: 1, to: "127.0.0.1:1".parse().unwrap() });
-            assert_eq!((joins.attempt(id), joins.outcome(id)), (None, None));
+            assert_eq!(joins.attempt(id), None);
+            assert_eq!(joins.outcome(id), None);
 
             let refused = Err(StreamError { dialing: Some(attempt.to), cause: Cause::Refused, mismatch: None });
             joins.tried(attempt, if works { Ok(()) } else { refused });
             let outcome = joins.outcome(id).unwrap();
-            assert_eq!((outcome.origin, outcome.joined, &*outcome.error), (Origin::Start, usize::from(works), error));
+            assert_eq!(outcome.origin, Origin::Start);
+            assert_eq!(outcome.joined, usize::from(works));
+            assert_eq!(&*outcome.error, error);
             let targets: Vec<&str> = outcome.failures.iter().map(|failure| &*failure.target).collect();
             assert_eq!(targets, if works { vec![] } else { vec!["nowhere", "127.0.0.1", "x y"] });
             assert!(joins.is_empty());

@@ -306,6 +306,7 @@ mod tests {
         assert_eq!(coalescer.take(at(0), member("a", MemberEventKind::Join)), None);
         assert_eq!(coalescer.take(at(0), user("a", 1, 1, true)), None);
         assert_eq!(reported(&coalescer.flush()), ["member-join a", "a 1 [1]"]);
-        assert_eq!((coalescer.deadline(), coalescer.flush().len()), (None, 0));
+        assert_eq!(coalescer.deadline(), None);
+        assert_eq!(coalescer.flush().len(), 0);
     }
 }

@@ -224,7 +224,10 @@ mod tests {
     #[test]
     fn a_new_coordinate_is_the_origin() {
         let start = Coordinate::default();
-        assert_eq!((start.error, start.height, start.adjustment, start.vec), (1.5, 1e-5, 0.0, [0.0; DIMENSIONS]));
+        assert_eq!(start.error, 1.5);
+        assert_eq!(start.height, 1e-5);
+        assert_eq!(start.adjustment, 0.0);
+        assert_eq!(start.vec, [0.0; DIMENSIONS]);
         assert!((start.distance(&start) - 2e-5).abs() < 1e-12);
     }
 
@@ -270,7 +273,8 @@ mod tests {
         let mut rng = SplitMix64(1);
         let far = Coordinate { height: 1e308, vec: [1e308; DIMENSIONS], ..Coordinate::default() };
         assert!(vivaldi.learn(&"a".into(), &far, Duration::from_millis(1), &mut rng));
-        assert_eq!((vivaldi.resets(), *vivaldi.coordinate()), (1, Coordinate::default()));
+        assert_eq!(vivaldi.resets(), 1);
+        assert_eq!(*vivaldi.coordinate(), Coordinate::default());
     }
 
     /// Nodes on a grid with 10 ms between neighbours, as in the tests of the paper.

@@ -149,7 +149,8 @@ mod tests {
         let there = one.coordinate(&"a".into());
         let distance = here.zip(there).map_or(0.0, |(here, there)| here.distance(&there));
         assert!((distance - 0.02).abs() < 0.001, "{distance}");
-        assert_eq!((one.coordinate(&"b".into()), drain(&mut one)), (None, vec![]));
+        assert_eq!(one.coordinate(&"b".into()), None);
+        assert_eq!(drain(&mut one), vec![]);
     }
 
     #[test]
@@ -165,7 +166,8 @@ mod tests {
         serf.ping_complete(at(0), &"a".into(), Duration::from_secs(11), &good);
         serf.ping_complete(at(0), &"stranger".into(), Duration::from_millis(1), &good);
 
-        assert_eq!((serf.coordinate(&"a".into()), serf.coordinate(&"stranger".into())), (None, None));
+        assert_eq!(serf.coordinate(&"a".into()), None);
+        assert_eq!(serf.coordinate(&"stranger".into()), None);
         assert_eq!(lines(&mut serf), ["serf: Rejected coordinate from node a after 1 ms"]);
     }
 
@@ -180,7 +182,8 @@ mod tests {
                 sends += 1;
             }
         }
-        assert_eq!((sends, serf.pending()), (12, false));
+        assert_eq!(sends, 12);
+        assert!(!serf.pending());
     }
 
     #[test]

@@ -65,7 +65,9 @@ mod tests {
     #[test]
     fn an_increment_returns_the_time_before_it() {
         let mut clock = Clock::default();
-        assert_eq!((clock.stamp(), clock.stamp(), clock.time()), (1, 2, 3));
+        assert_eq!(clock.stamp(), 1);
+        assert_eq!(clock.stamp(), 2);
+        assert_eq!(clock.time(), 3);
     }
 
     #[test]
@@ -91,6 +93,7 @@ mod tests {
     #[test]
     fn a_clock_saturates() {
         let mut clock = Clock(u64::MAX);
-        assert_eq!((clock.stamp(), clock.time()), (u64::MAX, u64::MAX));
+        assert_eq!(clock.stamp(), u64::MAX);
+        assert_eq!(clock.time(), u64::MAX);
     }
 }

@@ -433,11 +433,14 @@ pub(super) mod tests {
 
         assert_eq!(serf.set_tags(fits.clone()), Ok(()));
         let [Output::Meta(meta)] = &drain(&mut serf)[..] else { panic!("no meta") };
-        assert_eq!((meta.len(), tags::decode(meta), serf.tags()), (512, fits.clone(), &fits));
+        assert_eq!(meta.len(), 512);
+        assert_eq!(tags::decode(meta), fits.clone());
+        assert_eq!(serf.tags(), &fits);
 
         assert_eq!(serf.set_tags(tags(&[("role", &format!("{value}x"))])), Err(Refusal::Tags(512)));
         assert_eq!(drain(&mut serf), []);
-        assert_eq!((serf.tags(), serf.meta().len()), (&fits, 512));
+        assert_eq!(serf.tags(), &fits);
+        assert_eq!(serf.meta().len(), 512);
 
         let config = Config { tags: tags(&[("role", &"x".repeat(600))]), ..config() };
         assert_eq!(
@@ -450,7 +453,8 @@ pub(super) mod tests {
     fn protocol_2_has_only_the_tag_role() {
         let config = Config { protocol: 2, tags: tags(&[("role", "db"), ("dc", "east")]), ..config() };
         let serf = serf_with(config, &[]);
-        assert_eq!((serf.meta(), serf.versions()), (b"db".to_vec(), [1, 5, 2, 2, 5, 2]));
+        assert_eq!(serf.meta(), b"db".to_vec());
+        assert_eq!(serf.versions(), [1, 5, 2, 2, 5, 2]);
     }
 
     #[test]

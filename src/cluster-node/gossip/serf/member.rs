@@ -185,10 +185,15 @@ mod tests {
         assert!(members.insert(entry("b", Status::Failed)));
         assert!(!members.insert(entry("c", Status::Alive)));
         members.change(&"a".into(), |entry| entry.member.status = Status::Leaving);
-        assert_eq!((members.of(Status::Alive), members.of(Status::Leaving), members.present()), (0, 1, 1));
+        assert_eq!(members.of(Status::Alive), 0);
+        assert_eq!(members.of(Status::Leaving), 1);
+        assert_eq!(members.present(), 1);
         assert!(members.insert(entry("b", Status::Alive)));
-        assert_eq!((members.of(Status::Failed), members.present(), members.len()), (0, 2, 2));
+        assert_eq!(members.of(Status::Failed), 0);
+        assert_eq!(members.present(), 2);
+        assert_eq!(members.len(), 2);
         members.remove(&"a".into());
-        assert_eq!((members.present(), members.len()), (1, 1));
+        assert_eq!(members.present(), 1);
+        assert_eq!(members.len(), 1);
     }
 }

@@ -153,11 +153,16 @@ mod tests {
         serf.merge_state(at(0), &SerfMessage::State(state.clone()).encode(), true);
 
         let numbers = serf.stats();
-        assert_eq!((numbers.member_time, numbers.event_time, numbers.query_time), (20, 6, 30));
+        assert_eq!(numbers.member_time, 20);
+        assert_eq!(numbers.event_time, 6);
+        assert_eq!(numbers.query_time, 30);
         let of = |name: &str| serf.members.get(&name.into()).map(|entry| (entry.member.status, entry.status_ltime));
         // `b` is alive, so its leave is ignored. `c` has failed: its leave gets the time after its last known intent.
-        assert_eq!((of("b"), of("c")), (Some((Status::Alive, 0)), Some((Status::Left, 1))));
-        assert_eq!((of("a"), of("stranger"), serf.intents.len()), (Some((Status::Alive, 9)), None, 1));
+        assert_eq!(of("b"), Some((Status::Alive, 0)));
+        assert_eq!(of("c"), Some((Status::Left, 1)));
+        assert_eq!(of("a"), Some((Status::Alive, 9)));
+        assert_eq!(of("stranger"), None);
+        assert_eq!(serf.intents.len(), 1);
         assert_eq!(events(&mut serf), ["member-leave c", "user one 2", "user two 5", "user three 5"]);
 
         // State from a push/pull is not forwarded, and a second push/pull does not report it again.
@@ -246,6 +251,7 @@ mod tests {
         for bytes in [&[][..], &[2], &[2, 0xc1], &[3, 0x80], &[99]] {
             serf.merge_state(at(0), bytes, true);
         }
-        assert_eq!((serf.stats(), lines(&mut serf).len()), (before, 1));
+        assert_eq!(serf.stats(), before);
+        assert_eq!(lines(&mut serf).len(), 1);
     }
 }

@@ -236,11 +236,16 @@ mod tests {
     #[test]
     fn a_snapshot_of_serf_is_read() {
         let state = SnapshotState::read(GOLDEN, false);
-        assert_eq!((state.alive.len(), state.clock, state.event_clock, state.query_clock), (0, 9, 0, 0));
+        assert_eq!(state.alive.len(), 0);
+        assert_eq!(state.clock, 9);
+        assert_eq!(state.event_clock, 0);
+        assert_eq!(state.query_clock, 0);
         let state = SnapshotState::read(GOLDEN, true);
         let alive: Vec<_> = state.alive.iter().map(|(name, address)| format!("{name} {address}")).collect();
         assert_eq!(alive, ["s1 127.0.0.1:17946", "s2 127.0.0.1:17947"]);
-        assert_eq!((state.clock, state.event_clock, state.query_clock), (9, 1, 1));
+        assert_eq!(state.clock, 9);
+        assert_eq!(state.event_clock, 1);
+        assert_eq!(state.query_clock, 1);
     }
 
     #[test]
@@ -249,7 +254,9 @@ mod tests {
         let state = SnapshotState::read(lines, false);
         let alive: Vec<_> = state.alive.iter().map(|(name, address)| format!("{name}={address}")).collect();
         assert_eq!(alive, ["a b=[::1]:7946"]);
-        assert_eq!((state.clock, state.event_clock, state.length), (5, 0, lines.len()));
+        assert_eq!(state.clock, 5);
+        assert_eq!(state.event_clock, 0);
+        assert_eq!(state.length, lines.len());
     }
 
     #[test]
@@ -288,7 +295,8 @@ mod tests {
         snapshot.due(at(499), 9);
         assert_eq!(snapshot.take(), []);
         snapshot.due(at(500), 9);
-        assert_eq!((text(&snapshot.take()).as_str(), snapshot.deadline()), ("clock: 8\n", None));
+        assert_eq!(text(&snapshot.take()).as_str(), "clock: 8\n");
+        assert_eq!(snapshot.deadline(), None);
     }
 
     #[test]
@@ -304,7 +312,9 @@ mod tests {
         let [SnapshotWrite::Rewrite(whole), rest @ ..] = records.as_slice() else { panic!("{records:?}") };
         let whole = [whole.clone(), text(rest).into_bytes()].concat();
         let state = SnapshotState::read(&whole, false);
-        assert_eq!((state.alive.len(), state.clock, state.event_clock), (1, 5, 3));
+        assert_eq!(state.alive.len(), 1);
+        assert_eq!(state.clock, 5);
+        assert_eq!(state.event_clock, 3);
         assert!(whole.len() < 120);
     }
 

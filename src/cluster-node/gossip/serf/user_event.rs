@@ -101,7 +101,8 @@ mod tests {
 
         // Copies of the event from other members are ignored.
         sent.into_iter().for_each(|message| receive(&mut serf, at(0), message));
-        assert_eq!((events(&mut serf).len(), queued(&mut serf).len()), (0, 0));
+        assert_eq!(events(&mut serf).len(), 0);
+        assert_eq!(queued(&mut serf).len(), 0);
     }
 
     #[test]
@@ -111,7 +112,8 @@ mod tests {
         receive(&mut serf, at(0), SerfMessage::Event(event(7, "deploy")));
         receive(&mut serf, at(0), SerfMessage::Event(event(7, "other")));
         assert_eq!(events(&mut serf), ["user deploy 7", "user other 7"]);
-        assert_eq!((queued(&mut serf).len(), serf.stats().event_time), (2, 8));
+        assert_eq!(queued(&mut serf).len(), 2);
+        assert_eq!(serf.stats().event_time, 8);
     }
 
     #[test]
@@ -137,10 +139,13 @@ mod tests {
         let state = UserState { event_ltime: u64::MAX, query_ltime: u64::MAX, ltime: u64::MAX, ..UserState::default() };
         serf.ignore_old(true);
         serf.merge_state(at(0), &SerfMessage::State(state).encode(), true);
-        assert_eq!((events(&mut serf).len(), queued(&mut serf).len()), (0, 0));
+        assert_eq!(events(&mut serf).len(), 0);
+        assert_eq!(queued(&mut serf).len(), 0);
 
         let numbers = serf.stats();
-        assert_eq!((numbers.member_time, numbers.event_time, numbers.query_time), (1, 1, 1));
+        assert_eq!(numbers.member_time, 1);
+        assert_eq!(numbers.event_time, 1);
+        assert_eq!(numbers.query_time, 1);
         receive(&mut serf, at(0), SerfMessage::Event(event(7, "deploy")));
         assert_eq!(events(&mut serf), ["user deploy 7"]);
     }
@@ -170,7 +175,9 @@ mod tests {
         let rng = &mut base::rng::SplitMix64(1);
         let mut serf = Serf::new(config(), past, at(0), rng).expect("a configuration");
         let numbers = serf.stats();
-        assert_eq!((numbers.member_time, numbers.event_time, numbers.query_time), (10, 6, 4));
+        assert_eq!(numbers.member_time, 10);
+        assert_eq!(numbers.event_time, 6);
+        assert_eq!(numbers.query_time, 4);
         receive(&mut serf, at(0), SerfMessage::Event(event(5, "old")));
         receive(&mut serf, at(0), SerfMessage::Event(event(6, "new")));
         assert_eq!(events(&mut serf), ["user new 6"]);

@@ -191,7 +191,8 @@ mod tests {
             assert_eq!(f64::from(digits(members)), formula, "{members}");
             assert_eq!(f64::from(retransmit_limit(4, members)), 4.0 * formula.max(3.0), "{members}");
         }
-        assert_eq!((digits(0), retransmit_limit(0, 5)), (1, 1));
+        assert_eq!(digits(0), 1);
+        assert_eq!(retransmit_limit(0, 5), 1);
     }
 
     #[test]

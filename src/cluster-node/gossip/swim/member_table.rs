@@ -279,7 +279,8 @@ mod tests {
             let slot = table.find(&name.into()).expect("it is there");
             table.change(slot, |member| member.state = state);
         }
-        assert_eq!((table.present_others(), table.len_without_left()), (1, 3));
+        assert_eq!(table.present_others(), 1);
+        assert_eq!(table.len_without_left(), 3);
 
         let second = Duration::from_secs(1);
         for (after, known) in [
@@ -292,7 +293,8 @@ mod tests {
             }
             assert_eq!(["1", "2"].map(|name| table.find(&name.into()).is_some()), known, "{after:?}");
         }
-        assert_eq!((table.len(), table.len_without_left()), (2, 2));
+        assert_eq!(table.len(), 2);
+        assert_eq!(table.len_without_left(), 2);
 
         // The indices of forgotten members are reused.
         assert!(table.insert(member(9, State::Alive), &mut rng).is_some_and(|slot| slot.0 <= 2));

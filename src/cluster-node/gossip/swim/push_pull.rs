@@ -147,7 +147,8 @@ mod tests {
             [("b", 1, push_pull::State::Suspect), ("c", 1, push_pull::State::Dead), ("d", 2, push_pull::State::Left)];
         assert_eq!(state.nodes[..3], nodes.map(|(name, incarnation, state)| node(name, incarnation, state)));
         assert_eq!(Some(&state.nodes[3]), fixture.swim.me().map(Member::as_node).as_ref());
-        assert_eq!((state.join, state.user), (true, vec![2, 1]));
+        assert!(state.join);
+        assert_eq!(state.user, vec![2, 1]);
     }
 
     #[test]
@@ -184,7 +185,9 @@ mod tests {
 
         let refused = merge(&mut fixture, vec![node("c", 1, push_pull::State::Alive), future]);
         assert_eq!(refused, Err("Node 'c' protocol version (2) is incompatible: [3, 5]".into()));
-        assert_eq!((fixture.state("c"), fixture.delegate.merged.len(), fixture.warnings().len()), (None, 0, 1));
+        assert_eq!(fixture.state("c"), None);
+        assert_eq!(fixture.delegate.merged.len(), 0);
+        assert_eq!(fixture.warnings().len(), 1);
 
         // Dead members do not restrict the versions, but the versions that they use must be supported.
         let dead = with("f", push_pull::State::Dead, [3, 7, 2, 2, 5, 5]);
@@ -200,7 +203,8 @@ mod tests {
         for vsn in [Vec::new(), vec![0; 6]] {
             let odd = NodeState { vsn, ..node("f", 1, push_pull::State::Alive) };
             assert_eq!(merge(&mut fixture, vec![odd, node("c", 1, push_pull::State::Alive)]), Ok(()));
-            assert_eq!((fixture.state("f"), fixture.state("c")), (None, Some((State::Alive, 1))));
+            assert_eq!(fixture.state("f"), None);
+            assert_eq!(fixture.state("c"), Some((State::Alive, 1)));
         }
         assert_eq!(node("c", 1, push_pull::State::Alive).vsn, VSN);
     }

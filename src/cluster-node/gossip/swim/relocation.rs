@@ -153,17 +153,16 @@ mod tests {
     fn a_relocation_broadcasts_a_leave_and_then_the_new_address() {
         let mut fixture = Fixture::among(&["b", "c"]);
         relocate(&mut fixture, THERE);
-        assert_eq!(
-            (fixture.queued(), address_and_incarnation(&fixture)),
-            (vec![dead("me", 1, "me")], (HERE.to_vec(), 1))
-        );
+        assert_eq!(fixture.queued(), vec![dead("me", 1, "me")]);
+        assert_eq!(address_and_incarnation(&fixture), (HERE.to_vec(), 1));
         fixture.pass(TIMEOUT);
         assert_eq!(address_and_incarnation(&fixture), (THERE.to_vec(), 2));
         assert_eq!(fixture.notices(), [("updated", "me".into())]);
         // The same address again changes nothing.
         fixture.reset();
         relocate(&mut fixture, THERE);
-        assert_eq!((fixture.queued(), fixture.notices()), (vec![], vec![]));
+        assert_eq!(fixture.queued(), vec![]);
+        assert_eq!(fixture.notices(), vec![]);
     }
 
     #[test]
@@ -191,10 +190,8 @@ mod tests {
         fixture.handle(Event::UpdateMeta(b"mine".to_vec()));
         assert_eq!(fixture.queued(), [dead("me", 1, "me")]);
         fixture.pass(TIMEOUT);
-        assert_eq!(
-            (address_and_incarnation(&fixture), fixture.state("me")),
-            ((THERE.to_vec(), 7), Some((State::Alive, 7)))
-        );
+        assert_eq!(address_and_incarnation(&fixture), (THERE.to_vec(), 7));
+        assert_eq!(fixture.state("me"), Some((State::Alive, 7)));
     }
 
     #[test]
@@ -204,10 +201,12 @@ mod tests {
         fixture.pass(TIMEOUT);
         fixture.reset();
         fixture.receive(alive_of_me(1, HERE));
-        assert_eq!((fixture.notices(), address_and_incarnation(&fixture)), (vec![], (THERE.to_vec(), 2)));
+        assert_eq!(fixture.notices(), vec![]);
+        assert_eq!(address_and_incarnation(&fixture), (THERE.to_vec(), 2));
 
         fixture.receive(alive_of_me(5, HERE));
-        assert_eq!((fixture.notices(), address_and_incarnation(&fixture)), (vec![], (THERE.to_vec(), 6)));
+        assert_eq!(fixture.notices(), vec![]);
+        assert_eq!(address_and_incarnation(&fixture), (THERE.to_vec(), 6));
         fixture.receive(alive_of_me(5, [10, 0, 9, 9]));
         assert_eq!(fixture.notices(), [("conflict", "me".into())]);
 

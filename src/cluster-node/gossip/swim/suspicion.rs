@@ -88,7 +88,8 @@ mod tests {
         assert!(!suspicion.confirm(&"b".into()));
         assert!(suspicion.confirm(&"c".into()));
         assert!(!suspicion.confirm(&"d".into()));
-        assert_eq!((suspicion.confirmed, millis(&suspicion)), (2, 4_000));
+        assert_eq!(suspicion.confirmed, 2);
+        assert_eq!(millis(&suspicion), 4_000);
     }
 
     #[test]

@@ -476,7 +476,8 @@ mod tests {
         }
         assert_eq!(fixture.state("b"), Some((State::Alive, 3)));
         let Some(Message::Alive(forwarded)) = fixture.queued().pop() else { panic!("it is told on") };
-        assert_eq!((forwarded.incarnation, forwarded.meta), (3, b"new".to_vec()));
+        assert_eq!(forwarded.incarnation, 3);
+        assert_eq!(forwarded.meta, b"new".to_vec());
     }
 
     #[test]
@@ -531,7 +532,8 @@ mod tests {
         // The versions of a known member stay.
         fixture.receive(Message::Alive(Alive { vsn: Vec::new(), ..alive("b", 2) }));
         let Some(Message::Alive(forwarded)) = fixture.queued().pop() else { panic!("it is told on") };
-        assert_eq!((forwarded.incarnation, forwarded.vsn), (2, VSN.to_vec()));
+        assert_eq!(forwarded.incarnation, 2);
+        assert_eq!(forwarded.vsn, VSN.to_vec());
 
         for vsn in [vec![1], vec![0, 5, 2, 2, 5, 5], vec![3, 2, 2, 2, 5, 5]] {
             fixture.receive(Message::Alive(Alive { vsn, ..alive("b", 3) }));
@@ -558,14 +560,16 @@ mod tests {
             assert_eq!(fixture.warnings().len(), 1, "{bad:?}");
         }
 
-        assert_eq!((fixture.swim.table.len(), fixture.swim.queue.len()), (1, 0));
+        assert_eq!(fixture.swim.table.len(), 1);
+        assert_eq!(fixture.swim.queue.len(), 0);
     }
 
     #[test]
     fn members_are_bounded() {
         let mut fixture = Fixture::with(Config { members: 3, ..Config::default() });
         ["b", "c", "d"].iter().for_each(|name| fixture.receive(Message::Alive(alive(name, 1))));
-        assert_eq!((fixture.swim.table.len(), fixture.warnings()), (3, vec![Warning::Full("d".into())]));
+        assert_eq!(fixture.swim.table.len(), 3);
+        assert_eq!(fixture.warnings(), vec![Warning::Full("d".into())]);
         fixture.receive(dead("b", 1, "b"));
         fixture.now = fixture.now + LAN.gossip_to_the_dead + secs(1);
         fixture.receive(Message::Alive(alive("d", 1)));
@@ -603,10 +607,8 @@ mod tests {
 
             let refutations: Vec<_> =
                 incarnation.map(|incarnation| Message::Alive(mine(incarnation, b"mine"))).into_iter().collect();
-            assert_eq!(
-                (fixture.queued(), fixture.swim.health_score()),
-                (refutations, u32::from(incarnation.is_some()))
-            );
+            assert_eq!(fixture.queued(), refutations);
+            assert_eq!(fixture.swim.health_score(), u32::from(incarnation.is_some()));
             assert_eq!(fixture.notices(), []);
         }
     }
@@ -707,7 +709,8 @@ mod tests {
         let mut fixture = Fixture::among(&["b", "c"]);
         fixture.receive(dead("b", 0, "c"));
         fixture.receive(dead("x", 1, "c"));
-        assert_eq!((fixture.queued(), fixture.notices()), (vec![], vec![]));
+        assert_eq!(fixture.queued(), vec![]);
+        assert_eq!(fixture.notices(), vec![]);
 
         fixture.receive(suspect("b", 1, "c"));
         fixture.receive(dead("b", 1, "c"));
@@ -721,8 +724,10 @@ mod tests {
         fixture.reset();
         fixture.receive(dead("b", 9, "b"));
         fixture.receive(suspect("c", 9, "b"));
-        assert_eq!((fixture.state("b"), fixture.state("c")), (Some((State::Dead, 1)), Some((State::Left, 3))));
-        assert_eq!((fixture.queued(), fixture.notices()), (vec![], vec![]));
+        assert_eq!(fixture.state("b"), Some((State::Dead, 1)));
+        assert_eq!(fixture.state("c"), Some((State::Left, 3)));
+        assert_eq!(fixture.queued(), vec![]);
+        assert_eq!(fixture.notices(), vec![]);
 
         // Both can come back.
         fixture.receive(Message::Alive(alive("b", 2)));

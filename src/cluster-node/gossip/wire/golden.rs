@@ -199,7 +199,8 @@ fn captures_of_serf_survive_a_round_trip() {
             parts.iter().for_each(|part| check.message(part));
             let whole = packet::decode(&vector.bytes, &vector.layers()).unwrap();
             let messages: Vec<Message> = parts.iter().map(|part| Message::decode(part).unwrap()).collect();
-            assert_eq!((whole.messages, whole.broken), (messages, 0), "{}", vector.name);
+            assert_eq!(whole.messages, messages, "{}", vector.name);
+            assert_eq!(whole.broken, 0, "{}", vector.name);
             continue;
         }
 
@@ -226,5 +227,6 @@ fn captures_of_serf_survive_a_round_trip() {
     }
 
     // 179 parts are encoded to the bytes of the capture.
-    assert_eq!((check.same, check.differences), (179, KNOWN_DIFFERENCES.map(str::to_owned).to_vec()));
+    assert_eq!(check.same, 179);
+    assert_eq!(check.differences, KNOWN_DIFFERENCES.map(str::to_owned).to_vec());
 }

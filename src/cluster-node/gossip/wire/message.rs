@@ -358,7 +358,8 @@ mod tests {
         assert_eq!(Message::decode(b"\x02\x82\xa5SeqNo\xc0\xa7Payload\xc0"), Ok(Message::Ack(Ack::default())));
         let alive = b"\x04\x83\xa4Addr\xc4\x04\x7f\0\0\x01\xa4Node\xd9\x01a\xa3Vsn\x96\x01\x05\x02\x02\x05\x05";
         let Ok(Message::Alive(alive)) = Message::decode(alive) else { panic!() };
-        assert_eq!((alive.addr.0.as_slice(), alive.vsn.as_slice()), (&[127, 0, 0, 1][..], &super::VSN[..]));
+        assert_eq!(alive.addr.0.as_slice(), &[127, 0, 0, 1][..]);
+        assert_eq!(alive.vsn.as_slice(), &super::VSN[..]);
         for broken in [&b""[..], b"\x02", b"\x08", b"\x06\x80", b"\x0d\x80", b"\xff\x80", b"\x02\x81\xa5SeqNo\xff"] {
             Message::decode(broken).unwrap_err();
         }

@@ -238,7 +238,8 @@ mod tests {
                 assert_eq!(packets.len(), 1);
 
                 let packet = decode(&packets[0], &layers).unwrap();
-                assert_eq!((seqs(&packet), packet.broken), ((0..count).collect(), 0));
+                assert_eq!(seqs(&packet), (0..count).collect());
+                assert_eq!(packet.broken, 0);
                 // Encryption hides the type byte of the checksum.
                 assert_eq!(packets[0][0] == kind::CRC, has_checksum && !is_encrypted, "{bits}");
             }
@@ -272,14 +273,16 @@ mod tests {
         assert_eq!(packet, Packet { broken: 1, reason: Some(Malformed("no byte at all")), ..Packet::default() });
 
         let packet = decode(&compound(&[b"", &nack, b"\x08", b"\x63", b"\x03\xc1", &nack]), &PLAIN).unwrap();
-        assert_eq!((seqs(&packet), packet.broken), (vec![0, 0], 4));
+        assert_eq!(seqs(&packet), vec![0, 0]);
+        assert_eq!(packet.broken, 4);
         let parts = vec![nack.as_slice(); 255];
         assert_eq!(seqs(&decode(&compound(&parts), &PLAIN).unwrap()).len(), 255);
 
         let mut cut = compound(&[&nack, &nack, &nack]);
         cut.pop();
         let packet = decode(&cut, &PLAIN).unwrap();
-        assert_eq!((seqs(&packet), packet.broken), (vec![0, 0], 1));
+        assert_eq!(seqs(&packet), vec![0, 0]);
+        assert_eq!(packet.broken, 1);
 
         for bytes in [&b"\x07"[..], b"\x07\xff\0\x01", b"\x07\x01\0"] {
             assert_eq!(decode(bytes, &PLAIN).unwrap().broken, 1);
@@ -307,7 +310,8 @@ mod tests {
         // Each one alone would be accepted.
         let half = lzw::compressed(&vec![kind::USER; 40_000]).unwrap();
         let packet = decode(&compound(&[&half, &half, &half]), &PLAIN).unwrap();
-        assert_eq!((packet.messages.len(), packet.broken), (1, 2));
+        assert_eq!(packet.messages.len(), 1);
+        assert_eq!(packet.broken, 2);
         let compressed_thrice = (0..3).fold(nacks(1).remove(0), |inside, _| lzw::compressed(&inside).unwrap());
         assert_eq!(seqs(&decode(&compressed_thrice, &PLAIN).unwrap()), [0]);
     }

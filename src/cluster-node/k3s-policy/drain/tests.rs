@@ -360,7 +360,8 @@ fn replicas_move_one_after_another_also_without_a_budget() {
     let mut world = World::new(&[State::Up], &[(app(Kind::Plain), &[0, 0])]);
     let outcome = world.drain(Purpose::Shutdown);
     assert_eq!(outcome.text("a"), "drained a; moved: 0/0, 0/1");
-    assert_eq!((world.serving(0), world.interrupted.len()), (2, 0));
+    assert_eq!(world.serving(0), 2);
+    assert_eq!(world.interrupted.len(), 0);
 }
 
 #[test]
@@ -416,7 +417,8 @@ fn only_a_shutdown_overrides_a_budget() {
 fn a_shutdown_does_not_wait_for_an_api_that_is_gone() {
     let mut world = World { outage: 0..u64::MAX, ..World::new(&[State::Up], &[(app(Kind::Plain), &[0])]) };
     let outcome = world.drain(Purpose::Shutdown);
-    assert_eq!((outcome.error.as_deref(), world.now), (Some("connection refused"), 2));
+    assert_eq!(outcome.error.as_deref(), Some("connection refused"));
+    assert_eq!(world.now, 2);
 }
 
 fn random_world(rng: &mut SplitMix64) -> World {

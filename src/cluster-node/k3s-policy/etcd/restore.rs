@@ -431,21 +431,24 @@ mod tests {
     fn the_restoring_server_continues_from_its_files() {
         let mut own = View { intent: Some(intent(5)), ..view(&[None, Some(done(3))]) };
         let others = vec![address(1), address(2), address(9)];
-        assert_eq!((own.step(), own.announcement()), (Step::SetAside(others.clone()), Some(pending(5))));
+        assert_eq!(own.step(), Step::SetAside(others.clone()));
+        assert_eq!(own.announcement(), Some(pending(5)));
         assert_eq!(own.interruption(), Some(Epoch(5)));
 
         own.intent = Some(Intent { is_set_aside: true, failures: vec!["first".into()], ..intent(5) });
         assert_eq!(own.step(), Step::Reset(others));
 
         let succeeded = View { history: History { current: Some(done(5)), ..History::default() }, ..own.clone() };
-        assert_eq!((succeeded.step(), succeeded.announcement()), (Step::Finish, Some(done(5))));
+        assert_eq!(succeeded.step(), Step::Finish);
+        assert_eq!(succeeded.announcement(), Some(done(5)));
         assert_eq!(View { intent: None, ..succeeded }.step(), Step::Start);
 
         own.intent.as_mut().unwrap().failures.push("second".into());
         assert_eq!(own.step(), Step::GiveUp("second".into()));
         assert_eq!(View { intent: Some(intent(5).given_up("x")), ..own.clone() }.step(), Step::GiveUp("x".into()));
         own.history.failed = Some((Epoch(5), "second".into()));
-        assert_eq!((own.step(), own.announcement()), (Step::Finish, None));
+        assert_eq!(own.step(), Step::Finish);
+        assert_eq!(own.announcement(), None);
     }
 
     #[test]
@@ -458,9 +461,11 @@ mod tests {
     #[test]
     fn another_server_keeps_its_data_until_the_restore_has_succeeded() {
         let held = view(&[Some(pending(5)), None]);
-        assert_eq!((held.step(), held.interruption()), (Step::Hold("node1 is restoring etcd".into()), Some(Epoch(5))));
+        assert_eq!(held.step(), Step::Hold("node1 is restoring etcd".into()));
+        assert_eq!(held.interruption(), Some(Epoch(5)));
         // The restore has failed, or its server has.
-        assert_eq!((view(&[None]).step(), view(&[]).step()), (Step::Start, Step::Start));
+        assert_eq!(view(&[None]).step(), Step::Start);
+        assert_eq!(view(&[]).step(), Step::Start);
 
         let mut own = view(&[Some(done(4)), Some(done(5))]);
         assert_eq!(own.step(), Step::Await(Epoch(5)));
@@ -478,7 +483,8 @@ mod tests {
     fn a_restore_of_another_cluster_is_not_followed() {
         let view_of = |before, after, cluster| View { cluster, ..view(&[Some(Mark { before, after, ..done(5) })]) };
         let foreign = view_of(OTHER, OTHER, OURS);
-        assert_eq!((foreign.step(), foreign.interruption()), (Step::Start, None));
+        assert_eq!(foreign.step(), Step::Start);
+        assert_eq!(foreign.interruption(), None);
         assert!(foreign.warning().is_some_and(|text| text.starts_with("node1 has restored another")));
 
         // These restores are followed: our rebuilt cluster gets a snapshot of another one, a server with a new disk
@@ -492,7 +498,9 @@ mod tests {
     fn only_the_restored_data_is_announced() {
         let mut own = view(&[Some(done(5))]);
         own.history.current = Some(done(5));
-        assert_eq!((own.announcement(), own.step(), own.warning()), (Some(done(5)), Step::Start, None));
+        assert_eq!(own.announcement(), Some(done(5)));
+        assert_eq!(own.step(), Step::Start);
+        assert_eq!(own.warning(), None);
         for cluster in [None, OTHER] {
             assert_eq!(View { cluster, ..own.clone() }.announcement(), None);
         }

@@ -118,7 +118,8 @@ fn a_failed_run_counts_until_the_next_success() {
 #[test]
 fn findings_beyond_a_hundred_are_counted() {
     let all = judge(vec![stateful_set(0, 1); 130], &[], &[]);
-    assert_eq!((all.len(), all[100].text.as_str()), (101, "30 more workloads have faults"));
+    assert_eq!(all.len(), 101);
+    assert_eq!(all[100].text.as_str(), "30 more workloads have faults");
 }
 
 #[test]

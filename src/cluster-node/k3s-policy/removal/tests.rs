@@ -435,7 +435,8 @@ fn only_the_latest_record_of_a_member_removes_a_node() {
         world.store(Record::parse(&list, latest).unwrap().authenticated(&world.census(0)));
         assert_eq!(world.record.serial, if counts { 7 } else { 0 }, "{case}");
         world.settle();
-        assert_eq!((world.machines[0].expelled.contains(&2), world.record.open().count()), (counts, 0), "{case}");
+        assert_eq!(world.machines[0].expelled.contains(&2), counts, "{case}");
+        assert_eq!(world.record.open().count(), 0, "{case}");
     }
 }
 

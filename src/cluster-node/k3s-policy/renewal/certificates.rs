@@ -341,7 +341,8 @@ IRmYdOmNuDUFWQnrmfWjzQqj5O/1hCJSi7wO";
             let found = Certificates::collect(role, |file| (!file.contains("proxy")).then(|| pem(BASE64)));
             (found.leaves.len(), found.authorities.len())
         };
-        assert_eq!((counts(Role::Agent), counts(Role::Server)), ((3, 2), (15, 5)));
+        assert_eq!(counts(Role::Agent), (3, 2));
+        assert_eq!(counts(Role::Server), (15, 5));
     }
 
     #[test]

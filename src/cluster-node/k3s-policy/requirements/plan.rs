@@ -134,7 +134,8 @@ mod tests {
     /// Checks the error for an obstacle.
     fn assert_cannot(facts: &Facts, name: &str, expected: &str) {
         let finding = find(facts, &Failures::new(), name);
-        assert_eq!((finding.state, table::obstacle(&finding).as_str()), (State::Cannot, expected));
+        assert_eq!(finding.state, State::Cannot);
+        assert_eq!(table::obstacle(&finding).as_str(), expected);
         assert!(finding.remedy.is_some_and(|remedy| !remedy.is_empty()), "{name}");
     }
 
@@ -255,7 +256,8 @@ mod tests {
         edit_mounts(&mut facts, "cgroup rw - cgroup2", "cgroup ro - cgroup2");
         drop_capability(&mut facts, SYS_ADMIN);
         let obstacles = plan(&facts, &Failures::new()).iter().filter(|finding| finding.is_obstacle()).count();
-        assert_eq!((obstacles, find(&facts, &Failures::new(), "controllers").state), (1, State::Cannot));
+        assert_eq!(obstacles, 1);
+        assert_eq!(find(&facts, &Failures::new(), "controllers").state, State::Cannot);
 
         let of_pid_1 = "PID 1 does it: start the container with clusteros-init as its first process, --cgroupns=private and \
                         --privileged";
@@ -319,7 +321,8 @@ mod tests {
 
         // An older k3s takes the host's cgroups, and needs no configuration for that.
         let of = |minor| Facts { version: Some(Version { minor, patch: 0, revision: 1 }), ..facts.clone() };
-        assert_eq!((obstacles(&of(34)), accept_v1(&of(34))), (Vec::new(), None));
+        assert_eq!(obstacles(&of(34)), Vec::new());
+        assert_eq!(accept_v1(&of(34)), None);
         assert_eq!(obstacles(&of(35)), ["cgroup-v2"]);
         assert!(accept_v1(&of(35)).is_some());
         assert!(accept_v1(&facts).is_some());
@@ -460,7 +463,8 @@ mod tests {
         assert_eq!(find(&facts, &Failures::new(), "forwarding").state, State::Cannot);
 
         let finding = find(&with(|facts| facts.routed = false), &Failures::new(), "default-route");
-        assert_eq!((finding.state, finding.need), (State::Cannot, Need::Should));
+        assert_eq!(finding.state, State::Cannot);
+        assert_eq!(finding.need, Need::Should);
 
         let mut facts =
             with(|facts| drop(facts.sysctls.insert("fs.inotify.max_user_instances".into(), Ok("128".into()))));

@@ -176,6 +176,7 @@ mod tests {
 
         file[PAGE_BYTES + 40] ^= 1;
         let older = Bucket::open(&file).unwrap();
-        assert_eq!((older.get("a"), older.get("m")), (Some(&b"1"[..]), None));
+        assert_eq!(older.get("a"), Some(&b"1"[..]));
+        assert_eq!(older.get("m"), None);
     }
 }

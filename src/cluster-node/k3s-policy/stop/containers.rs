@@ -289,7 +289,8 @@ mod tests {
     fn the_grace_period_holds_within_the_budget() {
         let db = container(&json!({}), "");
         let seconds = Duration::from_secs;
-        assert_eq!((db.hook_timeout(seconds(60)), db.hook_timeout(seconds(30))), (seconds(40), seconds(20)));
+        assert_eq!(db.hook_timeout(seconds(60)), seconds(40));
+        assert_eq!(db.hook_timeout(seconds(30)), seconds(20));
         let kill = |signalled, within| db.kill_time(seconds(signalled), seconds(within)).as_secs();
         assert_eq!([kill(3, 60), kill(40, 60), kill(3, 30)], [40, 42, 30]);
 

@@ -277,7 +277,8 @@ fn after_any_faults_each_side_has_one_holder_which_is_the_fittest_and_stays() {
                 };
                 let holder = lan.holder(side);
                 lan.run(3000);
-                assert_eq!((lan.holder(side), lan.hosts[holder].fitness), (holder, best), "seed {}", lan.seed);
+                assert_eq!(lan.holder(side), holder, "seed {}", lan.seed);
+                assert_eq!(lan.hosts[holder].fitness, best, "seed {}", lan.seed);
             }
         }
     }

@@ -161,10 +161,13 @@ mod tests {
     fn the_file_is_read_as_it_is_written_and_a_bad_line_hides_no_other() {
         let lines: String = [3, 4].map(|seed| format!("{}\n", one(seed))).concat();
         let (all, wrong) = Expelled::parse(&lines);
-        assert_eq!((all.of(&one(3).node_id), all.of(&one(4).node_id), wrong), (Some(&one(3)), Some(&one(4)), None));
+        assert_eq!(all.of(&one(3).node_id), Some(&one(3)));
+        assert_eq!(all.of(&one(4).node_id), Some(&one(4)));
+        assert_eq!(wrong, None);
         // Line ends of Windows, and a field of a later version.
         let (same, wrong) = Expelled::parse(&format!("\n{} more of it\r\nnode9\n{}", one(3), one(4)));
-        assert_eq!((same, wrong.as_deref()), (all, Some("line 3: not a node id")));
+        assert_eq!(same, all);
+        assert_eq!(wrong.as_deref(), Some("line 3: not a node id"));
     }
 
     #[test]

@@ -179,7 +179,8 @@ mod tests {
     fn a_damaged_file_is_kept_and_is_a_finding_until_its_copy_is_removed() {
         let scratch = tempfile::tempdir().unwrap();
         let paths = Paths::new(scratch.path().to_owned());
-        assert_eq!((FILE.read(&paths).unwrap(), FILE.finding(&paths)), (None, None));
+        assert_eq!(FILE.read(&paths).unwrap(), None);
+        assert_eq!(FILE.finding(&paths), None);
         FILE.write(&paths, &vec![1]).unwrap();
 
         for content in [&b""[..], b"[1,", b"\0\0\0", b"\xff\x80", b"[\"secret\"]", b"[1,2,3]"] {
@@ -193,7 +194,8 @@ mod tests {
             assert_eq!(FILE.finding(&paths).unwrap().key, before.key);
 
             fs::remove_file(FILE.damaged_path(&paths)).unwrap();
-            assert_eq!((FILE.intact(&paths), FILE.finding(&paths)), (Some(vec![2]), None));
+            assert_eq!(FILE.intact(&paths), Some(vec![2]));
+            assert_eq!(FILE.finding(&paths), None);
         }
     }
 }

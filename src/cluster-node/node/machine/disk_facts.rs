@@ -98,7 +98,8 @@ mod tests {
         let paths = Paths::new(root.clone());
         for trace in [paths.address_json(), root.join("var/lost+found/#12")] {
             fs::write(&trace, "").unwrap();
-            assert_eq!((lost_identity(&paths), trouble(&paths)), (None, None), "a container");
+            assert_eq!(lost_identity(&paths), None, "a container");
+            assert_eq!(trouble(&paths), None, "a container");
             appliance_status::update(&paths, |_| {}).unwrap();
             assert!(lost_identity(&paths).is_some_and(|text| text.contains("used before")));
             fs::remove_file(trace).unwrap();

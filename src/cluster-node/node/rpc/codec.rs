@@ -268,13 +268,18 @@ mod tests {
 
         let answer = |text: &str| keys(transcript(text, "S<").last().expect("a body")).unwrap();
         let installed = answer(INSTALL);
-        assert_eq!((installed.nodes, installed.answered, installed.failed, installed.keys.len()), (2, 2, 0, 0));
+        assert_eq!(installed.nodes, 2);
+        assert_eq!(installed.answered, 2);
+        assert_eq!(installed.failed, 0);
+        assert_eq!(installed.keys.len(), 0);
 
         let listed: Vec<_> = answer(LIST).keys.into_iter().map(|(key, nodes)| (key.to_string(), nodes)).collect();
         assert_eq!(listed, [("Vk/hxhubMAAPFe+bEcR5FGmiRas2bpzCs5FfX1eQpTM=".to_owned(), 2)]);
 
         let refused = answer(REMOVE);
-        assert_eq!((refused.nodes, refused.answered, refused.failed), (2, 2, 2));
+        assert_eq!(refused.nodes, 2);
+        assert_eq!(refused.answered, 2);
+        assert_eq!(refused.failed, 2);
         assert_eq!(refused.messages["b1"], "Removing the primary key is not allowed");
         assert_eq!(refused.messages.len(), 2);
     }
@@ -295,7 +300,8 @@ mod tests {
     #[test]
     fn an_error_is_read_from_the_header() {
         let Header { seq, error } = read(&transcript(ERRORS, "S<")[0]).unwrap();
-        assert_eq!((seq, error.as_str()), (1, "Handshake required"));
+        assert_eq!(seq, 1);
+        assert_eq!(error.as_str(), "Handshake required");
     }
 
     #[test]
@@ -322,7 +328,9 @@ mod tests {
 
         let decode_member = |bytes: Vec<u8>| members(&[b"\x81\xa7Members\x91", &bytes[..]].concat()).unwrap().remove(0);
         let bare = decode_member(encode_member(b"n\xff", vec![10, 0, 0, 1]));
-        assert_eq!((bare.name.as_str(), bare.status, bare.tags.len()), ("n\u{fffd}", Status::Unknown, 0));
+        assert_eq!(bare.name.as_str(), "n\u{fffd}");
+        assert_eq!(bare.status, Status::Unknown);
+        assert_eq!(bare.tags.len(), 0);
         assert_eq!(decode_member(encode_member(b"a\nb\x1bc", vec![0; 16])).name, "a?b?c");
 
         assert!(end(&[0xc1]).is_err());

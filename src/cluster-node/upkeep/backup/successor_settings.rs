@@ -178,7 +178,8 @@ mod tests {
         let file = NodeYaml::parse(&content);
 
         assert_eq!(file.config.k3s_role(), Ok(Some(k3s_policy::Role::Server)));
-        assert_eq!((file.config.discovery.node_name.as_deref(), file.config.discovery.bootstrap), (Some("n1"), None));
+        assert_eq!(file.config.discovery.node_name.as_deref(), Some("n1"));
+        assert_eq!(file.config.discovery.bootstrap, None);
         assert_eq!(*file.config.cluster.auth_key.as_ref().unwrap().text(), ROTATED);
         assert_eq!(Vec::from_iter(file.config.disks.keys().map(String::as_str)), ["/mnt/a", "/mnt/new"]);
         assert_eq!(file.mistakes_alone(), []);

@@ -156,10 +156,8 @@ mod tests {
             "set the route to 10.8.0.0/16 over 10.7.0.9 on eth1",
         ];
         assert_eq!(converge(&mut state), expected);
-        assert_eq!(
-            (state.resolv_conf(), state.time_servers()),
-            ("nameserver 9.9.9.9\n".to_owned(), vec!["pool.example".to_owned()])
-        );
+        assert_eq!(state.resolv_conf(), "nameserver 9.9.9.9\n".to_owned());
+        assert_eq!(state.time_servers(), vec!["pool.example".to_owned()]);
     }
 
     #[test]
@@ -178,7 +176,8 @@ mod tests {
         assert_eq!(converge(&mut state), expected);
 
         state.bind("eth1", lease("ip=10.7.0.5;dns=10.7.0.1").unwrap());
-        assert_eq!((state.resolv_conf(), state.time_servers()), (String::new(), Vec::new()), "a late hook");
+        assert_eq!(state.resolv_conf(), String::new(), "a late hook");
+        assert_eq!(state.time_servers(), Vec::new(), "a late hook");
 
         configure(&mut state, "{address: 10.7.0.6/24, vlan: 20, mtu: 9000}");
         let expected = [
@@ -208,7 +207,8 @@ mod tests {
         state.expire("eth1");
         state.silent.extend(["eth0".to_owned(), "eth1".to_owned()]);
         configure(&mut state, "{links: {eth7: {}}}");
-        assert_eq!((converge(&mut state), state.resolv_conf()), (before, String::new()));
+        assert_eq!(converge(&mut state), before);
+        assert_eq!(state.resolv_conf(), String::new());
 
         let problems = state.problems();
         let expected = [
@@ -247,7 +247,8 @@ mod tests {
         assert_eq!(state.resolv_conf(), "nameserver fd00::1\n");
 
         advertise(&mut state, &["fd00::1", "fe80::1"], 0, 61);
-        assert_eq!((state.resolv_conf(), state.advertised.next_expiry()), (String::new(), None));
+        assert_eq!(state.resolv_conf(), String::new());
+        assert_eq!(state.advertised.next_expiry(), None);
 
         for host in 1..100 {
             advertise(&mut state, &[&format!("fd00::{host}")], 60, 70);

@@ -603,19 +603,19 @@ mod tests {
         assert_eq!(converge(&mut state, 0), (Some(new.clone()), Some(120)));
         assert_eq!(converge(&mut state, 119), (None, Some(120)));
 
-        assert_eq!(
-            (state.confirm(at(1), Some(49)), state.confirm(at(1), Some(50))),
-            (Err(NoTrial::OldLogin), Ok(&new[..]))
-        );
+        assert_eq!(state.confirm(at(1), Some(49)), Err(NoTrial::OldLogin));
+        assert_eq!(state.confirm(at(1), Some(50)), Ok(&new[..]));
 
         let mut confirmed = state.clone();
         assert_eq!(confirmed.confirm(at(119), None), Ok(&new[..]));
         confirmed.stored(&new);
-        assert_eq!((converge(&mut confirmed, 120), confirmed.problems()), ((None, None), Vec::new()));
+        assert_eq!(converge(&mut confirmed, 120), (None, None));
+        assert_eq!(confirmed.problems(), Vec::new());
 
         assert_eq!(state.confirm(at(120), None), Err(NoTrial::RolledBack));
         assert_eq!(converge(&mut state, 120), (Some(old), None));
-        assert_eq!((state.confirm(at(121), None), state.problems().len()), (Err(NoTrial::RolledBack), 1));
+        assert_eq!(state.confirm(at(121), None), Err(NoTrial::RolledBack));
+        assert_eq!(state.problems().len(), 1);
     }
 
     #[test]
@@ -626,10 +626,8 @@ mod tests {
 
         assert!(matches!(state.next(at(0)), Step::Activate(..)));
         state.activated(None);
-        assert_eq!(
-            (state.confirm(at(30), Some(2900)), state.confirm(at(30), None)),
-            (Err(NoTrial::NotApplied), Ok(&new[..]))
-        );
+        assert_eq!(state.confirm(at(30), Some(2900)), Err(NoTrial::NotApplied));
+        assert_eq!(state.confirm(at(30), None), Ok(&new[..]));
 
         state.activated(Some(4000));
         assert_eq!(state.confirm(at(50), Some(2900)), Err(NoTrial::OldLogin));

@@ -276,7 +276,8 @@ mod tests {
         ] {
             let found = Difference::between(&file(old), &file(new));
             let restarted: Vec<_> = found.effects.iter().flat_map(|effect| effect.units()).copied().collect();
-            assert_eq!((restarted.join(" ").as_str(), found.can_cut_off), (units, can_cut_off), "{new}");
+            assert_eq!(restarted.join(" ").as_str(), units, "{new}");
+            assert_eq!(found.can_cut_off, can_cut_off, "{new}");
         }
     }
 

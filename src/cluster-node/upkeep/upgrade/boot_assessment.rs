@@ -202,7 +202,8 @@ mod tests {
         assert_eq!(older.expected(), [Check::K3sSupply, Check::Address, unit("identity")].into());
 
         let newer = read(r#"{"version": "2", "checks": ["gpu", {"unit": "a"}, {"disk": 1}, "peer"], "failed": "gpu"}"#);
-        assert_eq!((newer.checks, newer.failed), ([unit("a"), Check::Peer].into(), None));
+        assert_eq!(newer.checks, [unit("a"), Check::Peer].into());
+        assert_eq!(newer.failed, None);
 
         let own = Baseline::new("2".to_owned(), [Check::K3sSupply, unit("web"), unit("wg0")].into(), 1);
         let text = serde_json::to_string(&own).unwrap();

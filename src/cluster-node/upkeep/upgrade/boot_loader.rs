@@ -176,7 +176,8 @@ mod tests {
         let entry = |tries_left| BootEntry { version: "0.1.0-20270101.000000".parse().unwrap(), tries_left };
         for entry in [entry(None), entry(Some(BOOT_ATTEMPTS))] {
             let (name, text) = Grub.entry_file(&entry, "");
-            assert_eq!((text.len(), Grub.parse_entry(&name, text.as_bytes())), (512, Some(entry)));
+            assert_eq!(text.len(), 512);
+            assert_eq!(Grub.parse_entry(&name, text.as_bytes()), Some(entry));
             let end = text.rfind('\n').unwrap();
             for damaged in [&text[..end], &text[1..], "", &text.replace("version=0", "version=1")] {
                 assert_eq!(Grub.parse_entry(&name, damaged.as_bytes()), None, "{damaged}");

@@ -176,7 +176,8 @@ mod tests {
         let read = |bytes: &[u8]| Manifest::parse(bytes, PRODUCT, &trusted);
         let good = upgrade(2, PRODUCT, "0.1.0-2.3", b"MZ system");
         let manifest = read(&good).unwrap();
-        assert_eq!((manifest.version.to_string().as_str(), manifest.size), ("0.1.0-2.3", 9));
+        assert_eq!(manifest.version.to_string().as_str(), "0.1.0-2.3");
+        assert_eq!(manifest.size, 9);
         assert_eq!(&good[manifest.length..], b"MZ system");
 
         let claim = Claim { architecture: "x86_64".into(), version: manifest.version };

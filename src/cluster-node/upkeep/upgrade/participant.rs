@@ -225,6 +225,7 @@ mod tests {
             ));
             node.finish(Phase::Installed);
         }
-        assert_eq!((node.runs().len(), node.runs().last().unwrap().as_str()), (MAX_STORED_RUNS, "a 19"));
+        assert_eq!(node.runs().len(), MAX_STORED_RUNS);
+        assert_eq!(node.runs().last().unwrap().as_str(), "a 19");
     }
 }

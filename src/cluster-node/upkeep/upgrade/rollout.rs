@@ -742,11 +742,13 @@ mod tests {
         let plan = Plan::new("p", &all, &[file("aarch64", "3"), file("x86_64", "2")], true, &[]).unwrap();
         let files: Vec<_> = plan.others.iter().chain(&plan.own).map(|it| (it.name.as_str(), it.file)).collect();
         assert_eq!(files, [("a", 1), ("b", 1), ("r", 0), ("p", 0)]);
-        assert_eq!((plan.done.len(), plan.left_out.len()), (1, 0));
+        assert_eq!(plan.done.len(), 1);
+        assert_eq!(plan.left_out.len(), 0);
 
         let why = "it is arm64, and no file is; name the file for arm64, too";
         let plan = Plan::new("p", &all, &two(), true, &[]).unwrap();
-        assert_eq!((names(&plan), &plan.own), (vec!["a", "b"], &None));
+        assert_eq!(names(&plan), vec!["a", "b"]);
+        assert_eq!(&plan.own, &None);
         assert_eq!(plan.left_out, ["p", "q", "r"].map(|name| (name.to_owned(), why.to_owned())));
 
         let refusal = |all: &[_], files: &[_]| Plan::new("p", all, files, true, &[]).unwrap_err().text;
@@ -778,7 +780,8 @@ mod tests {
         all.push(("printer".to_owned(), MemberState::Stranger));
 
         let plan = Plan::new("c", &all, &two(), true, &[]).unwrap();
-        assert_eq!((names(&plan), plan.own.is_some()), (vec!["d", "e", "a"], true));
+        assert_eq!(names(&plan), vec!["d", "e", "a"]);
+        assert!(plan.own.is_some());
         assert_eq!(plan.others[0].kubernetes_name.as_deref(), Some("d"));
 
         // A channel begins with an agent, unless a node runs pods with the image already.
@@ -787,7 +790,8 @@ mod tests {
         let tested = [all.clone(), members(&[("f", Report { version: Some("2".to_owned()), ..server("f") })])].concat();
         assert_eq!(order(&Plan::new("c", &tested, &two(), true, &[]).unwrap()), ["d", "e", "c", "a"]);
 
-        assert_eq!((plan.done.len(), plan.done[0].name.as_str()), (1, "b"));
+        assert_eq!(plan.done.len(), 1);
+        assert_eq!(plan.done[0].name.as_str(), "b");
         let left_out: Vec<&str> = plan.left_out.iter().map(|(name, _)| name.as_str()).collect();
         assert_eq!(left_out, ["box", "printer"]);
 
@@ -799,13 +803,16 @@ mod tests {
 
         let new = Report { drains_itself: true, ..server("e") };
         let plan = Plan::new("b", &members(&[("b", node("1")), ("e", new)]), &two(), false, &[]).unwrap();
-        assert_eq!((names(&plan), &plan.others[0].kubernetes_name), (vec!["e"], &None));
+        assert_eq!(names(&plan), vec!["e"]);
+        assert_eq!(&plan.others[0].kubernetes_name, &None);
 
         // A node that is not a disk appliance can be the coordinator.
         assert_eq!(Plan::new("box", &all, &two(), true, &[]).unwrap().own, None);
         // All nodes have the new version.
         let plan = Plan::new("b", &members(&[("b", node("2")), ("a", node("2"))]), &two(), false, &[]).unwrap();
-        assert_eq!((plan.others.len(), plan.own, plan.done.len()), (0, None, 2));
+        assert_eq!(plan.others.len(), 0);
+        assert_eq!(plan.own, None);
+        assert_eq!(plan.done.len(), 2);
         assert!(Plan::new("box", &members(&[("box", Report::default())]), &two(), true, &[]).is_err());
     }
 
@@ -911,7 +918,9 @@ mod tests {
         };
 
         let (plan, excused) = insist(Report { problem: Some("no disk".to_owned()), ..node("1") }).unwrap();
-        assert_eq!((names(&plan), plan.own.is_some(), plan.left_out.len()), (vec!["b"], true, 1));
+        assert_eq!(names(&plan), vec!["b"]);
+        assert!(plan.own.is_some());
+        assert_eq!(plan.left_out.len(), 1);
         assert_eq!(excused, ["b", "c"]);
         assert!(insist(Report { on_trial: true, ..node("2") }).is_err());
 

@@ -43,7 +43,8 @@ mod tests {
     #[test]
     fn control_characters_are_replaced() {
         let text = "a\u{1b}[2J\u{9b}\u{202e}b\n\u{2028}ä\t";
-        assert_eq!((printable(text).as_str(), lines(text).as_str()), ("a?[2J??b??ä?", "a?[2J??b\n?ä\t"));
+        assert_eq!(printable(text).as_str(), "a?[2J??b??ä?");
+        assert_eq!(lines(text).as_str(), "a?[2J??b\n?ä\t");
         let mut tamed = PrintableWriter(String::new());
         fmt::Write::write_str(&mut tamed, text).unwrap();
         assert_eq!(tamed.0, printable(text));

@@ -144,7 +144,8 @@ mod tests {
             "line 2 has ${PASSWORD} in it, which nothing expands; write the whole value",
             "line 3 has ${PORT:-80} in it, which nothing expands; write the whole value",
         ];
-        assert_eq!((found.warnings, found.mistakes), (warnings.map(str::to_owned).to_vec(), vec![]));
+        assert_eq!(found.warnings, warnings.map(str::to_owned).to_vec());
+        assert_eq!(found.mistakes, vec![]);
     }
 
     #[test]

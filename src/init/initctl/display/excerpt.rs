@@ -134,6 +134,8 @@ c.cwd = \"/\"
         assert_eq!(excerpt(text, "b").as_deref(), Some("# Of b.\n[unit.b]\nexec = [\"y\"]\n"));
         assert_eq!(excerpt(text, "c").as_deref(), Some("[unit]\nc.exec = [\"z\"]\n\nc.cwd = \"/\"\n"));
         assert_eq!(excerpt(text, "d").as_deref(), Some("[unit]\n\nd = { exec = [\"v\"] }\n"));
-        assert_eq!((excerpt(text, "e"), excerpt("", "a"), excerpt("unit = 3", "a")), (None, None, None));
+        assert_eq!(excerpt(text, "e"), None);
+        assert_eq!(excerpt("", "a"), None);
+        assert_eq!(excerpt("unit = 3", "a"), None);
     }
 }

@@ -109,7 +109,9 @@ mod tests {
         assert_eq!(ProcStat::parse(&longer).unwrap().wait_status, Some(768));
         // A process that is being reaped has the group -1.
         let shorter = ProcStat::parse(b"7 (sh) X 0 -1 -1 0 -1 0 1 0 0 0 0 0 0 0 20 0 1 0 4242 1000 100").unwrap();
-        assert_eq!((shorter.group, shorter.start_time, shorter.wait_status), (-1, 4242, None));
+        assert_eq!(shorter.group, -1);
+        assert_eq!(shorter.start_time, 4242);
+        assert_eq!(shorter.wait_status, None);
     }
 
     #[test]

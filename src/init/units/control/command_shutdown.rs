@@ -169,7 +169,8 @@ mod tests {
         for (exit, killed) in [(3, 20), (20, 25)] {
             let mut shutdown = Shutdown::begin(at(0), limits, true);
             shutdown.command_exited(at(exit), limits);
-            assert_eq!((shutdown.step, shutdown.deadline), (Step::StopOrphans, at(killed)));
+            assert_eq!(shutdown.step, Step::StopOrphans);
+            assert_eq!(shutdown.deadline, at(killed));
         }
     }
 

@@ -39,9 +39,13 @@ mod tests {
 
     #[test]
     fn cgroup_files_are_parsed() {
-        assert_eq!((number("12345\n"), number("max\n"), number("")), (Some(12_345), None, None));
+        assert_eq!(number("12345\n"), Some(12_345));
+        assert_eq!(number("max\n"), None);
+        assert_eq!(number(""), None);
         let events = "low 0\nhigh 0\nmax 38\noom 1\noom_kill 1\noom_group_kill 0\n";
-        assert_eq!((entry(events, "oom"), entry(events, "oom_kill"), entry(events, "none")), (Some(1), Some(1), None));
+        assert_eq!(entry(events, "oom"), Some(1));
+        assert_eq!(entry(events, "oom_kill"), Some(1));
+        assert_eq!(entry(events, "none"), None);
         assert_eq!(entry("usage_usec 1234\nuser_usec 1000\n", "usage_usec"), Some(1234));
     }
 }

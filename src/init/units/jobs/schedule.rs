@@ -198,14 +198,20 @@ mod tests {
     #[test]
     fn fields_as_in_a_crontab() {
         let night = times("0 3 * * *");
-        assert_eq!((night.minutes, night.hours), (set([0]), set([3])));
-        assert_eq!((night.days, night.months, night.weekdays), (set(1..=31), set(1..=12), set(0..=6)));
+        assert_eq!(night.minutes, set([0]));
+        assert_eq!(night.hours, set([3]));
+        assert_eq!(night.days, set(1..=31));
+        assert_eq!(night.months, set(1..=12));
+        assert_eq!(night.weekdays, set(0..=6));
         assert!(!night.either);
         assert!(!night.follows_clock);
 
         let odd = times("*/20,5 8-18/5 1,15 Jan-mar,DEC Mon-Fri");
-        assert_eq!((odd.minutes, odd.hours), (set([0, 5, 20, 40]), set([8, 13, 18])));
-        assert_eq!((odd.days, odd.months, odd.weekdays), (set([1, 15]), set([1, 2, 3, 12]), set(1..=5)));
+        assert_eq!(odd.minutes, set([0, 5, 20, 40]));
+        assert_eq!(odd.hours, set([8, 13, 18]));
+        assert_eq!(odd.days, set([1, 15]));
+        assert_eq!(odd.months, set([1, 2, 3, 12]));
+        assert_eq!(odd.weekdays, set(1..=5));
         assert!(odd.either);
         assert!(odd.follows_clock);
 

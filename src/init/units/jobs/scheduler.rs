@@ -302,7 +302,8 @@ mod tests {
         let new = JobSpec { name: "job".into(), schedule: "* * * * *".into(), since: start + 20, ..JobSpec::default() };
         let mut jobs = Jobs::default();
         jobs.follow(vec![new], start + 21, start - DAY, &BTreeMap::new());
-        assert_eq!((jobs.due(start + 21, &berlin).len(), jobs.next(&berlin)), (0, Some(start + MINUTE)));
+        assert_eq!(jobs.due(start + 21, &berlin).len(), 0);
+        assert_eq!(jobs.next(&berlin), Some(start + MINUTE));
     }
 
     #[test]
@@ -327,14 +328,16 @@ mod tests {
             jobs.follow(job((Run::Idle, 4)), time, start, &stored);
             assert_eq!(jobs.due(time, &berlin), ["a"]);
             later.iter().for_each(|run| jobs.follow(job(*run), time + 1, start, &stored));
-            assert_eq!((jobs.kept()["a"], jobs.due(time + 1, &berlin).len()), (expected, 0), "{later:?}");
+            assert_eq!(jobs.kept()["a"], expected, "{later:?}");
+            assert_eq!(jobs.due(time + 1, &berlin).len(), 0, "{later:?}");
         }
 
         // The caller is restarted during the run.
         let mut jobs = Jobs::default();
         let running = JobSpec { started: Some(time), ..job((Run::Running, 5)).remove(0) };
         jobs.follow(vec![running], time + 9, start, &stored);
-        assert_eq!((jobs.kept(), jobs.due(time + 9, &berlin).len()), (stored, 0));
+        assert_eq!(jobs.kept(), stored);
+        assert_eq!(jobs.due(time + 9, &berlin).len(), 0);
     }
 
     #[test]
@@ -353,9 +356,11 @@ mod tests {
         assert_eq!(jobs.next(&berlin), Some(start + 2 * HOUR));
 
         jobs.follow(vec![job("0 2 * * *")], start + 90 * MINUTE, start, &none);
-        assert_eq!((jobs.due(start + 90 * MINUTE, &berlin).len(), jobs.next(&berlin)), (0, Some(start + 25 * HOUR)));
+        assert_eq!(jobs.due(start + 90 * MINUTE, &berlin).len(), 0);
+        assert_eq!(jobs.next(&berlin), Some(start + 25 * HOUR));
 
         jobs.follow(Vec::new(), start, start, &none);
-        assert_eq!((jobs.next(&berlin), jobs.kept()), (None, none));
+        assert_eq!(jobs.next(&berlin), None);
+        assert_eq!(jobs.kept(), none);
     }
 }

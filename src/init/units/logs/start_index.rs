@@ -122,7 +122,9 @@ mod tests {
         let known: Vec<_> = units(&index).collect();
         assert_eq!(known, [(1, long.as_str(), vec![largest, Start::default()]), (3, "web", vec![])]);
 
-        assert_eq!((owner(b""), owner(b"= short\n"), units(b"").count()), (None, None, 0));
+        assert_eq!(owner(b""), None);
+        assert_eq!(owner(b"= short\n"), None);
+        assert_eq!(units(b"").count(), 0);
     }
 
     #[test]

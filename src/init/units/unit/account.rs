@@ -123,6 +123,7 @@ mod tests {
         let text = b"root:x:0:0::/root:\n:x:7:7::/:\nwww:x:33:33::/:\nweb:x:33:33::/:\nbad:x:x:1::/:";
         assert_eq!(name(text, 0), Some(&b"root"[..]));
         assert_eq!(name(text, 33), Some(&b"www"[..]));
-        assert_eq!((name(text, 7), name(text, 34)), (None, None));
+        assert_eq!(name(text, 7), None);
+        assert_eq!(name(text, 34), None);
     }
 }

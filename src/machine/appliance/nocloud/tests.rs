@@ -94,8 +94,10 @@ fn proxmox_gives_name_logins_and_addresses_and_vendor_data_the_key() {
 
         let file = machine.boot([&user_data, "instance-id: 12ab\n", PROXMOX_NETWORK, vendor_data]);
 
-        assert_eq!((machine.ignored.as_str(), file.missing_key().is_none()), ("", has_key));
-        assert_eq!((file.config.discovery.node_name.as_deref(), comments(&file)), (Some("007"), vec!["me@laptop"]));
+        assert_eq!(machine.ignored.as_str(), "");
+        assert_eq!(file.missing_key().is_none(), has_key);
+        assert_eq!(file.config.discovery.node_name.as_deref(), Some("007"));
+        assert_eq!(comments(&file), vec!["me@laptop"]);
         assert_eq!(file.login.password_hash.as_deref().unwrap(), HASH);
 
         let links =
@@ -122,13 +124,16 @@ fn a_changed_volume_changes_only_what_differs() {
     // The key and the password are revoked. A mistake in the addresses leaves those that work.
     let second = proxmox("one", "new", "");
     let file = machine.boot([&second, "", &PROXMOX_NETWORK.replace("192.168.1.1'", "10.0.0.1'"), ""]);
-    assert_eq!((comments(&file), file.login.password_hash.is_some()), (vec!["own", "new"], false));
-    assert_eq!((file.config.discovery.node_name.as_deref(), file.network.links.len()), (Some("mine"), 2));
+    assert_eq!(comments(&file), vec!["own", "new"]);
+    assert!(!file.login.password_hash.is_some());
+    assert_eq!(file.config.discovery.node_name.as_deref(), Some("mine"));
+    assert_eq!(file.network.links.len(), 2);
     assert_eq!(machine.ignored, "network-config is ignored: 10.0.0.1 is not in the network of 192.168.1.10/24");
 
     let without_interface = "version: 1\nconfig:\n    - type: nameserver\n      address:\n      - '9.9.9.9'\n";
     let file = machine.boot([&proxmox("two", "new", ""), "", without_interface, ""]);
-    assert_eq!((file.config.discovery.node_name.as_deref(), &file.network), (Some("two"), &network("{ntp: time}")));
+    assert_eq!(file.config.discovery.node_name.as_deref(), Some("two"));
+    assert_eq!(&file.network, &network("{ntp: time}"));
     assert!(file.missing_key().is_none());
 }
 
@@ -142,7 +147,8 @@ fn user_data_may_be_node_yaml() {
     machine.text += "roles: {k3s: true}\n";
     assert_eq!(machine.boot([&own, meta_data, "", ""]).config.roles.k3s, Some(true));
     let file = machine.boot([CLUSTER, meta_data, PROXMOX_NETWORK, ""]);
-    assert_eq!((file.config.discovery.node_name.as_deref(), file.config.roles.k3s), (Some("meta"), None));
+    assert_eq!(file.config.discovery.node_name.as_deref(), Some("meta"));
+    assert_eq!(file.config.roles.k3s, None);
     assert_eq!(file.network.links.len(), 2);
 }
 
@@ -191,7 +197,8 @@ fn removed_settings_fall_back_to_the_vendor_data() {
     machine.boot([&proxmox("pve", "me", ""), "", PROXMOX_NETWORK, &vendor]);
     let file = machine.boot(["#cloud-config", "", "", &vendor]);
     let wanted = NodeYaml::parse(vendor.as_bytes());
-    assert_eq!((file.login.keys, file.network), (wanted.login.keys, wanted.network));
+    assert_eq!(file.login.keys, wanted.login.keys);
+    assert_eq!(file.network, wanted.network);
 }
 
 #[test]
@@ -200,7 +207,8 @@ fn a_locked_password_and_the_name_servers_of_the_host_stay_out() {
         let user_data = format!("#cloud-config\nusers: [{{name: root, passwd: {HASH}{lock}}}]");
         let dhcp = PROXMOX_NETWORK.replace("type: static6", "type: manual").replace("type: static", "type: dhcp4");
         let file = Machine::new(CLUSTER).boot([&user_data, "", &dhcp, ""]);
-        assert_eq!((file.login.password_hash.is_some(), file.network.dns.len()), (has_password, 0), "{lock}");
+        assert_eq!(file.login.password_hash.is_some(), has_password, "{lock}");
+        assert_eq!(file.network.dns.len(), 0, "{lock}");
     }
 }
 
@@ -216,7 +224,8 @@ fn only_a_user_that_may_become_root_gets_its_login() {
 
     let file = machine.boot([&user_data, "seedfrom: http://192.0.2.1/", "", ""]);
 
-    assert_eq!((comments(&file), file.login.password_hash.is_some()), (vec!["root", "with", "cloud", "ann"], false));
+    assert_eq!(comments(&file), vec!["root", "with", "cloud", "ann"]);
+    assert!(!file.login.password_hash.is_some());
     let ignored: Vec<_> = machine.ignored.lines().map(|line| line.split_once(" is ignored: ").unwrap().0).collect();
     assert_eq!(
         ignored,
@@ -427,7 +436,8 @@ fn a_record_without_the_keys_of_the_network_still_counts() {
         machine.text = machine.text.replace("10.1.0.7", edit);
 
         let links = machine.boot(["", "", &later.to_lowercase(), ""]).network.links;
-        assert_eq!((links.len(), links[0].addresses[0].0.to_string().as_str()), (1, expected));
+        assert_eq!(links.len(), 1);
+        assert_eq!(links[0].addresses[0].0.to_string().as_str(), expected);
     }
 }
 
@@ -458,7 +468,8 @@ fn an_upgrade_alone_does_not_change_the_network() {
 fn cloud_config_may_have_a_key_twice_and_binary_values() {
     let user_data = proxmox("one", "me", "hostname: two\nwrite_files:\n- content: !!binary |\n    H4sIAP//\n");
     let file = Machine::new(CLUSTER).boot([&user_data, "", "", ""]);
-    assert_eq!((file.config.discovery.node_name.as_deref(), comments(&file)), (Some("two"), vec!["me"]));
+    assert_eq!(file.config.discovery.node_name.as_deref(), Some("two"));
+    assert_eq!(comments(&file), vec!["me"]);
 }
 
 #[test]

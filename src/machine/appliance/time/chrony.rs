@@ -148,7 +148,8 @@ mod tests {
         for (table, progress) in [(SILENT, Silent), ("506 Cannot talk to daemon", Silent), (JUMPED, Undecided)] {
             let attempts = &mut Attempts::default();
             let starts = Vec::from_iter((0..1500).filter(|now| observe(attempts, table, *now).0));
-            assert_eq!((starts, attempts.progress), (vec![0, 30, 90, 210, 450, 930, 1410], progress));
+            assert_eq!(starts, vec![0, 30, 90, 210, 450, 930, 1410]);
+            assert_eq!(attempts.progress, progress);
         }
     }
 

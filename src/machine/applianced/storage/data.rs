@@ -227,10 +227,8 @@ mod tests {
         }
 
         read_markers(&data, &mut facts);
-        assert_eq!(
-            (facts.has_state, facts.markers.into_keys().collect()),
-            (false, vec![Marker::Installed, Marker::Machine])
-        );
+        assert!(!facts.has_state);
+        assert_eq!(facts.markers.into_keys().collect(), vec![Marker::Installed, Marker::Machine]);
     }
 
     #[test]

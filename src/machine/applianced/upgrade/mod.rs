@@ -274,7 +274,8 @@ mod tests {
             machine.install(&file("4", b"image"), &drop).unwrap();
             health::update_baseline(&machine.paths, &"2".parse().unwrap(), &own);
             let stored = health::stored_baseline(&machine.paths).unwrap();
-            assert_eq!((stored.version.as_str(), stored.kubernetes.is_some()), ("4", is_on_trial));
+            assert_eq!(stored.version.as_str(), "4");
+            assert_eq!(stored.kubernetes.is_some(), is_on_trial);
         }
     }
 

@@ -123,7 +123,8 @@ fn an_edited_value_overrides_until_it_is_deleted() {
         for shared in [WEB, "", "firewall: false", OTHER] {
             own = stored(&own, shared);
         }
-        assert_eq!((at(&own, "/firewall/allow"), source(&own).as_str()), (ports, "node.yaml"));
+        assert_eq!(at(&own, "/firewall/allow"), ports);
+        assert_eq!(source(&own).as_str(), "node.yaml");
         assert_eq!(at(&stored(&allowing(&own, &Value::Null), OTHER), "/firewall/allow"), json!([22, 443]));
     }
 }
@@ -190,5 +191,6 @@ fn inherited_values_still_follow_cluster_yaml_after_a_reset() {
     let back = reset::rejoining(&own, &invitation.expect("a file")).expect("a file").into_bytes();
     assert_eq!(inherited::version(&back).as_deref(), Some("7-ab"));
     let back = stored(&back, "k3s: {server: {disable: []}}");
-    assert_eq!((at(&back, "/k3s/server/disable"), inherited::version(&back)), (json!([]), None));
+    assert_eq!(at(&back, "/k3s/server/disable"), json!([]));
+    assert_eq!(inherited::version(&back), None);
 }

@@ -74,7 +74,8 @@ fn gossip_finds_its_members_in_the_snapshot() {
     let state = SnapshotState::read(text.as_bytes(), false);
     let alive: Vec<String> = state.alive.iter().map(|(name, address)| format!("{name} {address}")).collect();
     assert_eq!(alive, ["node1 127.0.0.1:7946", "node2 127.0.0.2:7946"]);
-    assert_eq!((state.clock, state.length), (1, text.len()));
+    assert_eq!(state.clock, 1);
+    assert_eq!(state.length, text.len());
 }
 
 #[test]
@@ -82,7 +83,8 @@ fn an_expelled_node_stays_expelled() {
     for release in Release::since("0.1.0b") {
         let all = expelled::Reader::new(&release.paths()).read().expect("a list");
         let [one] = all.iter().collect::<Vec<_>>()[..] else { panic!("{release:?}: {all:?}") };
-        assert_eq!((one.name.as_str(), one.by.as_str()), ("node3", "node1"));
+        assert_eq!(one.name.as_str(), "node3");
+        assert_eq!(one.by.as_str(), "node1");
         assert_eq!(format!("{one}\n"), release.state("expelled"));
     }
 }
@@ -98,7 +100,8 @@ fn a_server_announces_its_stored_vote() {
 fn membership(release: &Release) -> Stored {
     let key = release.json("keyring")[0].as_str().and_then(Secret::parse).expect("a key");
     let (stored, damage) = Stored::load(release.state("membership.json").as_bytes(), &key);
-    assert_eq!((damage, &stored.key), (None, &key), "{release:?}");
+    assert_eq!(damage, None, "{release:?}");
+    assert_eq!(&stored.key, &key, "{release:?}");
     stored
 }
 

@@ -75,7 +75,8 @@ fn pid_1_can_continue_from_the_snapshot() {
         let machine = Snapshot::parse(&text).and_then(|snapshot| snapshot.machine(table)).expect("the units");
         let units = machine.views(Time::ZERO);
         let unit = |name| units.iter().find(|unit| unit.name == name).expect("a unit");
-        assert_eq!((unit("setup").state, unit("web").state), (UnitState::Done, UnitState::Up));
+        assert_eq!(unit("setup").state, UnitState::Done);
+        assert_eq!(unit("web").state, UnitState::Up);
 
         let pid = format!("(pid {})", unit("web").pid.expect("a process").0);
         let log = release.text("var/log/cluster-os/init.log");

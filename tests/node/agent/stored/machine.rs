@@ -42,7 +42,8 @@ fn an_upgrade_file_is_verified() {
     assert_eq!(manifest.architecture, "x86_64".into());
 
     let image = &file[manifest.length..];
-    assert_eq!((image, manifest.size), ("an image\n", 9));
+    assert_eq!(image, "an image\n");
+    assert_eq!(manifest.size, 9);
     assert_eq!(manifest.sha256[..], Sha256::digest(image)[..]);
 }
 

@@ -103,7 +103,8 @@ fn a_channel_upgrades_all_machines_but_only_with_a_signed_release_whose_pods_run
     let has_stopped = |machines: &[Machine]| machines.iter().any(|it| it.status().contains("2 has failed here once"));
     run_until(&machines, "a rollback", has_stopped);
     let rebooted = Vec::from_iter(machines.iter().filter(|machine| machine.boots().len() > 1));
-    assert_eq!((rebooted.len(), versions(&machines)), (1, vec!["1".to_owned(); 3]));
+    assert_eq!(rebooted.len(), 1);
+    assert_eq!(versions(&machines), vec!["1".to_owned(); 3]);
     assert_eq!(rebooted[0].boots(), ["1", "2", "2", "2", "1"]);
     let status = rebooted[0].status();
     assert!(status.contains("because 2 did not become good"), "{status}");

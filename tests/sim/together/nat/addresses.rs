@@ -12,21 +12,21 @@ fn two_nodes_move_to_the_network_that_still_works() {
     let [one, other] = [10, 11].map(|number| sites.server(number));
     [one, other].into_iter().for_each(|node| sites.add_card(node, 1, false));
     sites.run(20_000);
-    assert_eq!((sites.path(one, other), sites.nodes[one].detours.len()), (Path::default(), 0));
+    assert_eq!(sites.path(one, other), Path::default());
+    assert_eq!(sites.nodes[one].detours.len(), 0);
 
     sites.network.blocked.push([one, other]);
     let lost_ms = sites.lost_ms(one, other, 30_000);
     assert!(lost_ms <= 15_000, "{lost_ms} ms");
-    assert_eq!(
-        (sites.path(one, other), sites.without_gossip()),
-        (Path { other_address: true, ..Path::default() }, vec![])
-    );
+    assert_eq!(sites.path(one, other), Path { other_address: true, ..Path::default() });
+    assert_eq!(sites.without_gossip(), vec![]);
 
     sites.network.blocked.clear();
     sites.network.hosts[other].card = None;
     let lost_ms = sites.lost_ms(one, other, 30_000);
     assert!(lost_ms <= 6_000, "{lost_ms} ms");
-    assert_eq!((sites.path(one, other), sites.nodes[one].detours.len()), (Path::default(), 0));
+    assert_eq!(sites.path(one, other), Path::default());
+    assert_eq!(sites.nodes[one].detours.len(), 0);
 }
 
 #[test]
@@ -56,7 +56,8 @@ fn a_node_that_joins_the_lan_of_a_peer_is_direct_within_half_a_minute() {
 
         sites.run(15_000);
         let hops = [sites.next_hop(one, other), sites.next_hop(other, one)];
-        assert_eq!((hops, sites.unreachable()), ([Some(other), Some(one)], vec![]), "{wait_ms}, {keeps_uplink}");
+        assert_eq!(hops, [Some(other), Some(one)], "{wait_ms}, {keeps_uplink}");
+        assert_eq!(sites.unreachable(), vec![], "{wait_ms}, {keeps_uplink}");
     }
 }
 
@@ -76,7 +77,8 @@ fn a_node_that_moves_keeps_its_tunnel_although_the_first_packets_are_lost() {
 
     sites.network.blocked.clear();
     sites.run(500);
-    assert_eq!((sites.next_hop(one, moved), sites.reaches(one, moved)), (Some(moved), true));
+    assert_eq!(sites.next_hop(one, moved), Some(moved));
+    assert!(sites.reaches(one, moved));
 }
 
 #[test]
@@ -97,6 +99,7 @@ fn a_late_tunnel_to_the_server_connects_the_other_home_at_once() {
             sites.next_hop(late, server) == Some(server)
         });
         sites.run(1_000);
-        assert_eq!((is_direct, sites.reaches(late, other)), (true, true), "{blocked_ms}");
+        assert!(is_direct, "{blocked_ms}");
+        assert!(sites.reaches(late, other), "{blocked_ms}");
     }
 }

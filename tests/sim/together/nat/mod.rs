@@ -96,7 +96,8 @@ fn a_public_node_with_a_closed_port_is_known_on_both_sides() {
     let closed = sites.server(11);
     sites.network.blocked.extend([[closed, one], [closed, other]]);
     sites.run(30_000);
-    assert_eq!((sites.unreached(one), sites.unreached(server)), (vec![other, closed], vec![]));
+    assert_eq!(sites.unreached(one), vec![other, closed]);
+    assert_eq!(sites.unreached(server), vec![]);
     assert_eq!(sites.unreached(closed), [one, other, closed]);
 }
 
@@ -136,7 +137,8 @@ fn the_move_to_a_direct_path_loses_less_than_a_second() {
     let [server, one, other] = [10, 11, 12].map(|number| sites.server(number));
     sites.network.blocked.push([one, other]);
     sites.run(15_000);
-    assert_eq!((sites.next_hop(one, other), sites.unreachable()), (Some(server), vec![]));
+    assert_eq!(sites.next_hop(one, other), Some(server));
+    assert_eq!(sites.unreachable(), vec![]);
 
     sites.run(20_000);
     sites.network.blocked.clear();
@@ -156,7 +158,8 @@ fn another_relay_takes_over() {
         let (mut sites, [server, one, other]) = two_homes(Nat::RandomPorts);
         let second = sites.server(11);
         sites.run(20_000);
-        assert_eq!((sites.lost_ms(one, other, 1_000 + phase_ms), sites.next_hop(one, other)), (0, Some(server)));
+        assert_eq!(sites.lost_ms(one, other, 1_000 + phase_ms), 0);
+        assert_eq!(sites.next_hop(one, other), Some(server));
 
         end(&mut sites, server);
         let lost_ms = sites.lost_ms(one, other, 30_000);
@@ -187,7 +190,8 @@ fn a_relay_whose_agent_is_slow_loses_no_packets() {
         sites.nodes[server].is_released = true;
         assert_eq!(sites.lost_ms(one, other, 700), 0);
         sites.nodes[server].is_released = false;
-        assert_eq!((sites.lost_ms(one, other, 1_100), sites.next_hop(one, other)), (0, Some(server)));
+        assert_eq!(sites.lost_ms(one, other, 1_100), 0);
+        assert_eq!(sites.next_hop(one, other), Some(server));
     }
 }
 
@@ -235,7 +239,8 @@ fn a_relay_that_drops_packets_is_named_and_replaced() {
     assert_eq!(sites.path(one, other).outage, Some(Outage::NotForwarded));
     let second = sites.server(11);
     sites.run(35_000);
-    assert_eq!((sites.next_hop(one, other), sites.path(one, other).outage), (Some(second), None));
+    assert_eq!(sites.next_hop(one, other), Some(second));
+    assert_eq!(sites.path(one, other).outage, None);
     assert_eq!(sites.unreachable(), []);
 }
 
@@ -246,7 +251,8 @@ fn a_second_address_is_no_nat_and_gossip_does_not_depend_on_its_tunnel() {
     let other = sites.server_with_two_addresses([11, 12]);
 
     sites.run(20_000);
-    assert_eq!((sites.nodes[one].detours.len(), sites.public_address(other)), (1, None));
+    assert_eq!(sites.nodes[one].detours.len(), 1);
+    assert_eq!(sites.public_address(other), None);
 
     sites.network.blocked.push([one, other]);
     sites.run(3_000);
@@ -257,7 +263,8 @@ fn a_second_address_is_no_nat_and_gossip_does_not_depend_on_its_tunnel() {
 
     sites.network.blocked.clear();
     sites.run(20_000);
-    assert_eq!((sites.nodes[one].detours.len(), sites.path(one, other).outage), (1, None));
+    assert_eq!(sites.nodes[one].detours.len(), 1);
+    assert_eq!(sites.path(one, other).outage, None);
 }
 
 #[test]
@@ -313,7 +320,8 @@ fn released_nodes_keep_their_direct_tunnels() {
 
     // A released node does not know that it is behind NAT, and only its own packets keep its router open.
     sites.reaches(server, inner);
-    assert_eq!((sites.lost_ms(server, inner, 100_000), sites.lost_ms(one, public, 100_000)), (0, 0));
+    assert_eq!(sites.lost_ms(server, inner, 100_000), 0);
+    assert_eq!(sites.lost_ms(one, public, 100_000), 0);
     assert_eq!(sites.path(server, inner).outage, None);
     assert_eq!(sites.path(one, inner).outage, Some(Outage::NoCommonPeer));
 }

@@ -222,7 +222,8 @@ impl World {
             let system = self.machines[at].system();
             assert_eq!(system.active.keys, edit.keys, "the logins of {name}");
             if !has_dead_server {
-                assert_eq!((&system.active.values, self.build(at)), (&edit.values, edit.values.build), "{name}");
+                assert_eq!(&system.active.values, &edit.values, "{name}");
+                assert_eq!(self.build(at), edit.values.build, "{name}");
             }
         }
 

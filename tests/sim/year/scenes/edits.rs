@@ -39,7 +39,8 @@ fn good_edits_reach_every_machine_without_a_post() {
         let mut world = cluster(shape);
         for edit in [Edit::Option, Edit::Patch, Edit::Minor, Edit::Everything] {
             world.edit(edit);
-            assert_eq!((world.followers().len(), world.inbox.posts), (shape.0, 0), "{edit:?}");
+            assert_eq!(world.followers().len(), shape.0, "{edit:?}");
+            assert_eq!(world.inbox.posts, 0, "{edit:?}");
         }
     }
 }
@@ -50,7 +51,8 @@ fn a_wrong_edit_stops_at_one_machine_and_a_change_of_keys_does_not_bring_it_in()
         let mut world = cluster((5, 3));
         world.edit(edit);
         world.edit(Edit::Keys);
-        assert_eq!((world.victims(), world.notices(&Kind::Rollback)), (1, vec!["stopped"]), "{edit:?}");
+        assert_eq!(world.victims(), 1, "{edit:?}");
+        assert_eq!(world.notices(&Kind::Rollback), vec!["stopped"], "{edit:?}");
         assert!(world.all().all(|at| world.is_ready(at)));
 
         world.edit(Edit::Everything);
@@ -62,14 +64,16 @@ fn a_wrong_edit_stops_at_one_machine_and_a_change_of_keys_does_not_bring_it_in()
 fn refused_and_unconfirmed_edits_change_nothing() {
     let mut world = cluster((3, 3));
     [Edit::Typo, Edit::ClosedSsh, Edit::SkippedMinor, Edit::Unconfirmed].into_iter().for_each(|edit| world.edit(edit));
-    assert_eq!((world.edits.len(), world.followers().len()), (1, 3));
+    assert_eq!(world.edits.len(), 1);
+    assert_eq!(world.followers().len(), 3);
 }
 
 #[test]
 fn a_broken_minor_version_stays_on_one_server() {
     let mut world = cluster((4, 3));
     world.edit(Edit::BrokenMinor);
-    assert_eq!((world.victims(), world.all().filter(|at| world.is_ready(*at)).count()), (1, 3));
+    assert_eq!(world.victims(), 1);
+    assert_eq!(world.all().filter(|at| world.is_ready(*at)).count(), 3);
     assert!(world.inbox.told.iter().any(|told| told.item.subject.kind == Kind::K3sBinary));
 }
 
@@ -79,7 +83,8 @@ fn two_servers_wait_for_the_third() {
         let mut world = cluster((4, 3));
         world.cut_power(1);
         world.edit(edit);
-        assert_eq!((world.followers(), world.notices(&Kind::SharedConfig)), (vec![3], vec!["blocked"; 2]));
+        assert_eq!(world.followers(), vec![3]);
+        assert_eq!(world.notices(&Kind::SharedConfig), vec!["blocked"; 2]);
 
         world.end_outages();
         world.pass(HOUR);
@@ -124,7 +129,9 @@ fn a_machine_that_was_off_rolls_back_an_option_that_breaks_its_k3s() {
     world.edit(Edit::WrongAgentOption);
     world.end_outages();
     world.pass(HOUR);
-    assert_eq!((world.victims(), world.is_ready(1), world.notices(&Kind::Rollback)), (1, true, vec!["stopped"]));
+    assert_eq!(world.victims(), 1);
+    assert!(world.is_ready(1));
+    assert_eq!(world.notices(&Kind::Rollback), vec!["stopped"]);
 }
 
 #[test]
@@ -140,7 +147,8 @@ fn an_interrupted_trial_is_repeated_by_the_same_machine_in_spite_of_new_keys() {
 
             world.edit_on((first + usize::from(has_power_cut)) % 3, Edit::Keys);
             world.pass(HOUR);
-            assert_eq!((world.victims(), world.notices(&Kind::Rollback)), (1, vec!["stopped"]), "{edit:?}");
+            assert_eq!(world.victims(), 1, "{edit:?}");
+            assert_eq!(world.notices(&Kind::Rollback), vec!["stopped"], "{edit:?}");
         }
     }
 }
@@ -167,7 +175,8 @@ fn a_wrong_option_stops_although_its_k3s_cannot_be_fetched() {
     world.edit(Edit::WrongOptionAndPatch);
     world.end_outages();
     world.pass(HOUR);
-    assert_eq!((world.victims(), world.notices(&Kind::Rollback)), (1, vec!["stopped"]));
+    assert_eq!(world.victims(), 1);
+    assert_eq!(world.notices(&Kind::Rollback), vec!["stopped"]);
 }
 
 #[test]
@@ -215,7 +224,8 @@ fn no_torn_write_loses_a_version_or_a_stop() {
             world.pass(90 * MINUTE);
 
             assert!(world.machines[1..].iter().any(|machine| machine.script.tear.is_none()), "{edit:?}, {tear:?}");
-            assert_eq!((world.followers().len(), world.victims()), (followers, victims), "{edit:?}, {tear:?}");
+            assert_eq!(world.followers().len(), followers, "{edit:?}, {tear:?}");
+            assert_eq!(world.victims(), victims, "{edit:?}, {tear:?}");
             assert!(world.all().all(|at| world.is_ready(at)), "{edit:?}, {tear:?}");
         }
     }

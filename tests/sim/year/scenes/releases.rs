@@ -37,7 +37,8 @@ fn the_result_is_the_only_notice_of_a_good_release() {
     for shape in [(1, 0), (1, 1), (2, 1), (3, 0), (3, 3), (5, 3)] {
         let mut world = cluster(shape);
         world.release(Quality::Good);
-        assert_eq!((world.versions(), world.notices(&Kind::Upgrade)), (vec![1; shape.0], vec!["done"]));
+        assert_eq!(world.versions(), vec![1; shape.0]);
+        assert_eq!(world.notices(&Kind::Upgrade), vec!["done"]);
     }
 }
 
@@ -46,7 +47,8 @@ fn each_broken_release_reaches_one_machine_and_a_later_one_is_tried() {
     for quality in BROKEN {
         let mut world = cluster((3, 3));
         world.release(quality);
-        assert_eq!((world.victims(), world.versions()), (1, vec![0; 3]), "{quality:?}");
+        assert_eq!(world.victims(), 1, "{quality:?}");
+        assert_eq!(world.versions(), vec![0; 3], "{quality:?}");
         assert_eq!(world.notices(&Kind::Rollback).len(), 1, "{quality:?}");
 
         world.release(Quality::Good);
@@ -64,7 +66,9 @@ fn a_broken_release_is_barred_after_a_second_try_on_the_same_machine() {
         assert_eq!(barred(&world), 0, "{quality:?}");
 
         world.pass(2 * DAY);
-        assert_eq!((barred(&world), world.victims(), world.versions()), (3, 1, vec![0; 3]), "{quality:?}");
+        assert_eq!(barred(&world), 3, "{quality:?}");
+        assert_eq!(world.victims(), 1, "{quality:?}");
+        assert_eq!(world.versions(), vec![0; 3], "{quality:?}");
     }
 }
 
@@ -101,7 +105,8 @@ fn a_machine_that_is_off_in_each_window_is_named_with_a_command() {
         let mut world = World::settled(calendar.sorted());
         world.suffer(Incident::Release(Quality::Good));
         world.pass(13 * DAY);
-        assert_eq!((world.versions(), world.notices(&Kind::Upgrade)), (versions.to_vec(), vec![]));
+        assert_eq!(world.versions(), versions.to_vec());
+        assert_eq!(world.notices(&Kind::Upgrade), vec![]);
 
         world.pass(2 * DAY);
         world.type_command(&world.advised_command(sleeper).expect("a command"));
@@ -123,7 +128,8 @@ fn the_advice_for_a_laggard_brings_an_untried_release_only_to_that_machine() {
     assert!(world.try_command(INSTALL_NOW, Answer::No).is_err_and(|doubt| doubt.contains("no machine has soaked")));
     world.follow_advice();
     world.pass(HOUR);
-    assert_eq!((world.victims(), world.versions()), (1, vec![1, 1, 0]));
+    assert_eq!(world.victims(), 1);
+    assert_eq!(world.versions(), vec![1, 1, 0]);
 }
 
 #[test]
@@ -140,7 +146,8 @@ fn a_release_that_spoils_data_reaches_one_machine_whether_or_not_the_owner_gives
                 world.follow_advice();
             }
             world.pass(2 * DAY);
-            assert_eq!((world.victims(), world.versions()), (1, vec![0; 3]), "{quality:?}");
+            assert_eq!(world.victims(), 1, "{quality:?}");
+            assert_eq!(world.versions(), vec![0; 3], "{quality:?}");
 
             world.follow_advice();
             world.release(Quality::Good);
@@ -164,7 +171,8 @@ fn a_later_release_passes_on_the_harmed_machine_once_the_data_is_restored() {
 fn a_release_that_disables_what_the_owners_service_needs_reaches_one_machine() {
     let mut world = cluster((3, 0));
     world.release(Quality::Broken(Flaw::DisabledUnit));
-    assert_eq!((world.victims(), world.versions()), (1, vec![0; 3]));
+    assert_eq!(world.victims(), 1);
+    assert_eq!(world.versions(), vec![0; 3]);
 }
 
 #[test]
@@ -173,7 +181,8 @@ fn a_machine_takes_a_release_that_lacks_a_unit_of_its_old_image() {
     world.pass(31 * DAY);
     world.suffer(Incident::Release(Quality::Good));
     world.pass(14 * DAY);
-    assert_eq!((world.versions(), world.notices(&Kind::Rollback)), (vec![1; 2], vec![]));
+    assert_eq!(world.versions(), vec![1; 2]);
+    assert_eq!(world.notices(&Kind::Rollback), vec![]);
 }
 
 #[test]
@@ -199,7 +208,8 @@ fn a_machine_keeps_its_own_window_whether_or_not_it_is_a_keeper() {
         assert_eq!(world.versions(), versions);
 
         world.pass(8 * HOUR);
-        assert_eq!((world.versions(), world.notices(&Kind::Upgrade)), (vec![1; 3], vec!["done"]));
+        assert_eq!(world.versions(), vec![1; 3]);
+        assert_eq!(world.notices(&Kind::Upgrade), vec!["done"]);
     }
 }
 
@@ -211,7 +221,8 @@ fn an_old_error_does_not_hold_up_the_owners_command() {
     world.pass(2 * HOUR);
     world.type_command(INSTALL_NOW);
     world.pass(4 * HOUR);
-    assert_eq!((world.versions(), world.notices(&Kind::Upgrade)), (vec![1; 2], vec!["done"]));
+    assert_eq!(world.versions(), vec![1; 2]);
+    assert_eq!(world.notices(&Kind::Upgrade), vec!["done"]);
 }
 
 #[test]
@@ -219,7 +230,8 @@ fn the_wrong_clock_of_a_peer_blocks_no_upgrade() {
     let mut world = cluster((3, 1));
     world.suffer(Incident::Breaks(2, Defect::WrongClock));
     world.release(Quality::Good);
-    assert_eq!((world.versions(), world.notices(&Kind::Upgrade)), (vec![1; 3], vec!["done"]));
+    assert_eq!(world.versions(), vec![1; 3]);
+    assert_eq!(world.notices(&Kind::Upgrade), vec!["done"]);
 }
 
 #[test]
@@ -263,7 +275,8 @@ fn a_machine_that_dies_in_its_turn_holds_all_releases_until_its_removal() {
     world.audit.skips_alerts = true;
     world.machines[3].script.is_removed = true;
     world.pass(14 * HOUR);
-    assert_eq!((world.versions(), world.notices(&Kind::Upgrade)), (vec![0, 0, 0, 1], vec!["blocked", "stopped"]));
+    assert_eq!(world.versions(), vec![0, 0, 0, 1]);
+    assert_eq!(world.notices(&Kind::Upgrade), vec!["blocked", "stopped"]);
 
     world.release(Quality::Good);
     assert_eq!(world.versions(), [2, 2, 2, 1]);
@@ -273,7 +286,8 @@ fn a_machine_that_dies_in_its_turn_holds_all_releases_until_its_removal() {
 fn releases_that_come_faster_than_the_wait_are_reported() {
     let mut world = World::settled(Calendar::weekly(0, (1, 1)));
     (0..5).for_each(|_| world.release(Quality::Good));
-    assert_eq!((world.versions(), world.notices(&Kind::Upgrade)), (vec![0], vec!["replaced"]));
+    assert_eq!(world.versions(), vec![0]);
+    assert_eq!(world.notices(&Kind::Upgrade), vec!["replaced"]);
 }
 
 #[test]
@@ -299,7 +313,8 @@ fn neither_a_minority_nor_a_majority_without_servers_takes_a_release() {
     let mut world = cluster((5, 3));
     world.part(0b11);
     world.release(Quality::Broken(Flaw::Pods));
-    assert_eq!((world.victims(), world.notices(&Kind::Upgrade)), (0, vec!["blocked"; 2]));
+    assert_eq!(world.victims(), 0);
+    assert_eq!(world.notices(&Kind::Upgrade), vec!["blocked"; 2]);
 }
 
 #[test]
@@ -363,7 +378,8 @@ fn each_architecture_has_its_own_soak_whose_failure_stops_both() {
     for (architecture, versions) in ARCHITECTURES.into_iter().zip([[0, 0, 0, 1, 0, 0], [0; 6]]) {
         let mut world = cluster((6, 3));
         world.release(Quality::OnArchitecture(Flaw::Logins, architecture));
-        assert_eq!((world.victims(), world.versions()), (1, versions.to_vec()), "{architecture}");
+        assert_eq!(world.victims(), 1, "{architecture}");
+        assert_eq!(world.versions(), versions.to_vec(), "{architecture}");
 
         world.release(Quality::Good);
         assert_eq!(world.versions(), [2; 6], "{architecture}");
@@ -410,7 +426,8 @@ fn what_keeps_an_upgrade_from_happening_is_reported() {
         world.machines[0].script.doubts_clock = notice == "clock";
 
         world.release(Quality::Good);
-        assert_eq!((world.versions(), world.notices(&Kind::Upgrade)), (vec![0], vec![notice]));
+        assert_eq!(world.versions(), vec![0]);
+        assert_eq!(world.notices(&Kind::Upgrade), vec![notice]);
     }
 }
 

@@ -232,7 +232,8 @@ k3s:
         let new = NodeYaml::parse(yaml.as_bytes()).config;
         let own = NodeYaml::parse(OWN.as_bytes()).config;
         assert_eq!(NodeYaml::parse(yaml.as_bytes()).mistakes_alone(), []);
-        assert_eq!((&new.firewall, &new.k3s.server["cluster-domain"]), (&own.firewall, &"no".into()));
+        assert_eq!(&new.firewall, &own.firewall);
+        assert_eq!(&new.k3s.server["cluster-domain"], &"no".into());
     }
 
     #[test]

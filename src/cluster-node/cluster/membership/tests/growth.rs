@@ -171,7 +171,9 @@ impl Network {
         let names = Vec::from_iter(nodes().map(|node| node.0.name.as_str()).collect::<BTreeSet<_>>());
         for node in nodes() {
             let status = node.0.status();
-            assert_eq!((node.members(), status.problems(), status.waiting), (names.clone(), Vec::new(), None));
+            assert_eq!(node.members(), names.clone());
+            assert_eq!(status.problems(), Vec::new());
+            assert_eq!(status.waiting, None);
             assert_eq!(node.0.primary(), self.hosts[hosts[0]].node.0.primary());
         }
     }
@@ -332,7 +334,8 @@ fn a_summary_replaces_only_statements_of_its_author_whose_expulsions_it_repeats(
     summary.accepts = two.0.ledger.valid().clone();
     two.0.merge(vec![Statement::sign(&two.0.identity, Body::Barrier(summary))], None);
 
-    assert_eq!((two.0.ledger.barriers().count(), two.members()), (3, vec!["node1", "node2", "node4"]));
+    assert_eq!(two.0.ledger.barriers().count(), 3);
+    assert_eq!(two.members(), vec!["node1", "node2", "node4"]);
 }
 
 #[test]
@@ -608,7 +611,8 @@ fn a_ledger_that_keeps_replaced_barriers_gets_the_same_key_and_members() {
     own.response_to(&away);
     let theirs = own.0.ledger.with_replaced(&replaced);
     let bytes = own.0.ledger.bytes();
-    assert_eq!((&theirs.target().unwrap().1.key, theirs.members().count()), (own.0.primary().id(), 3));
+    assert_eq!(&theirs.target().unwrap().1.key, own.0.primary().id());
+    assert_eq!(theirs.members().count(), 3);
 
     own.response_to(&away);
     assert_eq!(own.0.ledger.bytes(), bytes);
@@ -927,7 +931,8 @@ fn an_expelled_node_in_gossip_blocks_no_rotation_after_a_summary() {
     own.set_members(own.now, Some(&members));
     let progress = own.progress();
     let key = own.primary().clone();
-    assert_eq!((progress.strangers, progress.outsiders), (Vec::new(), vec!["node1".to_owned()]));
+    assert_eq!(progress.strangers, Vec::new());
+    assert_eq!(progress.outsiders, vec!["node1".to_owned()]);
 
     network.rotate(0, 1);
     assert_ne!(*network.node(0).0.primary(), key);
@@ -983,7 +988,8 @@ fn a_forgotten_node_is_remembered_only_while_a_member_may_bring_it_back() {
     for is_remembered in [true, true, false] {
         network.now_ms += 3_600_000;
         network.pass(1);
-        assert_eq!((network.node(0).members().len(), network.node(0).0.is_forgotten(&killed)), (2, is_remembered));
+        assert_eq!(network.node(0).members().len(), 2);
+        assert_eq!(network.node(0).0.is_forgotten(&killed), is_remembered);
     }
     assert_eq!(network.file_bytes(0), bytes);
 }

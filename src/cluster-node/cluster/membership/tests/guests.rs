@@ -134,7 +134,8 @@ fn a_change_reaches_every_node_without_its_author_and_then_the_polls_end() {
     // The removal reaches one node, whose first attempts to pass it on fail.
     nodes[2].remove("laptop").unwrap();
     run(&mut nodes, 5, |from, to| (from, to) == (3, 2));
-    assert_eq!((nodes[0].guests(), nodes[1].guests()), (vec!["laptop"], vec![]));
+    assert_eq!(nodes[0].guests(), vec!["laptop"]);
+    assert_eq!(nodes[1].guests(), vec![]);
     assert_eq!(nodes[2].0.progress().guests.waiting, ["node1"]);
 
     run(&mut nodes, 10, |from, to| (from, to) == (2, 1));
@@ -347,7 +348,8 @@ fn wrong_requests_are_refused() {
         assert_eq!(one.add(request), Err(Refused::Guest(refusal)));
     }
 
-    assert_eq!((one.remove("phone"), one.guests()), (Err(Refused::Guest(GuestRefusal::Unknown)), vec!["laptop"]));
+    assert_eq!(one.remove("phone"), Err(Refused::Guest(GuestRefusal::Unknown)));
+    assert_eq!(one.guests(), vec!["laptop"]);
     // A node that announces no endpoint cannot be a gateway.
     assert_eq!(four()[0].add(request("laptop", 21)), Err(Refused::Guest(GuestRefusal::NoGateway("node1".to_owned()))));
 }
@@ -381,7 +383,8 @@ fn a_server_behind_one_to_one_nat_is_the_gateway_at_the_address_by_which_it_was_
     run(&mut nodes, 1, |_, _| true);
     for node in &mut nodes {
         let gateway = node.add(request("laptop", 21)).unwrap().nodes.remove(0);
-        assert_eq!((gateway.name.as_str(), gateway.endpoint), ("node1", public));
+        assert_eq!(gateway.name.as_str(), "node1");
+        assert_eq!(gateway.endpoint, public);
     }
 }
 

@@ -58,7 +58,8 @@ fn a_guest_is_on_the_device_only_while_its_rules_are() {
 #[test]
 fn a_kernel_that_refuses_the_rules_admits_no_guest() {
     let mut fake = FakeHost::with_guest(Err("no nft_masq".into()));
-    assert_eq!((fake.peers(), fake.reconciler.membership().status().guests_refused), (1, Some("no nft_masq".into())));
+    assert_eq!(fake.peers(), 1);
+    assert_eq!(fake.reconciler.membership().status().guests_refused, Some("no nft_masq".into()));
     // Each row has the next result of loading the rules, and the number of peers on the device after it.
     for (filtered, peers) in [(Ok(()), 2), (Err("no memory".into()), 1)] {
         fake.filtered = filtered;
@@ -81,7 +82,8 @@ fn a_new_node_takes_its_address_from_a_guest() {
 
     let peers = &fake.device.as_ref().unwrap().peers;
     let holder = peers.iter().find(|peer| peer.allowed.contains(&(address.into(), 32))).unwrap();
-    assert_eq!((peers.len(), holder.key), (2, identity(3).wireguard_key()));
+    assert_eq!(peers.len(), 2);
+    assert_eq!(holder.key, identity(3).wireguard_key());
     assert_eq!(fake.reconciler.membership().status().guests_to_review[0].concern, Concern::Displaced);
 }
 

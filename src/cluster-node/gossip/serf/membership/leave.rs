@@ -131,7 +131,8 @@ mod tests {
         serf.leave(at(0));
         serf.leave(at(0));
         assert_eq!(serf.member(&"me".into()).map(|member| member.status), Some(Status::Leaving));
-        assert_eq!((drain(&mut serf), serf.deadline()), (vec![], Some(at(5000))));
+        assert_eq!(drain(&mut serf), vec![]);
+        assert_eq!(serf.deadline(), Some(at(5000)));
 
         // Two members: each message is sent four times.
         let intent = LeaveIntent { ltime: 1, node: "me".into(), prune: false };
@@ -161,7 +162,8 @@ mod tests {
     fn a_lone_node_leaves_without_a_message() {
         let mut serf = serf(&[]);
         serf.leave(at(0));
-        assert_eq!((drain(&mut serf), serf.pending()), (vec![Output::Leave], false));
+        assert_eq!(drain(&mut serf), vec![Output::Leave]);
+        assert!(!serf.pending());
         serf.departed(at(0));
         serf.tick(at(1000));
         assert_eq!(drain(&mut serf), [Output::Left]);

@@ -203,7 +203,8 @@ mod tests {
 
         serf.tick(at(DAY + 76_000));
         assert_eq!(events(&mut serf), ["member-reap b"]);
-        assert_eq!((serf.stats().members, serf.deadline()), (1, None));
+        assert_eq!(serf.stats().members, 1);
+        assert_eq!(serf.deadline(), None);
     }
 
     #[test]

@@ -267,10 +267,9 @@ mod tests {
         receive(&mut serf, at(0), leave("a", u64::MAX, false));
         receive(&mut serf, at(0), join("a", u64::MAX));
         receive(&mut serf, at(0), leave("me", u64::MAX, false));
-        assert_eq!(
-            (status(&serf, "a"), status_ltime(&serf, "a"), queued(&mut serf)),
-            (Some(Status::Alive), Some(0), vec![])
-        );
+        assert_eq!(status(&serf, "a"), Some(Status::Alive));
+        assert_eq!(status_ltime(&serf, "a"), Some(0));
+        assert_eq!(queued(&mut serf), vec![]);
         receive(&mut serf, at(0), leave("a", 1, false));
         assert_eq!(status(&serf, "a"), Some(Status::Leaving));
     }
@@ -288,8 +287,11 @@ mod tests {
         let mut serf = serf(&[]);
         serf.notice(at(0), &Notice::Joined(known("a", 7)));
         let member = serf.member(&"a".into()).expect("a member").clone();
-        assert_eq!((member.status, member.port, member.vsn), (Status::Alive, 7946, [1, 5, 2, 2, 5, 5]));
-        assert_eq!((member.addr.clone(), member.tags()), (Addr(vec![10, 0, 0, 7]), tags(&[("role", "web")])));
+        assert_eq!(member.status, Status::Alive);
+        assert_eq!(member.port, 7946);
+        assert_eq!(member.vsn, [1, 5, 2, 2, 5, 5]);
+        assert_eq!(member.addr.clone(), Addr(vec![10, 0, 0, 7]));
+        assert_eq!(member.tags(), tags(&[("role", "web")]));
         assert_eq!(lines(&mut serf), ["serf: EventMemberJoin: a 10.0.0.7"]);
         serf.notice(at(0), &Notice::Joined(known("b", 8)));
         assert_eq!(events(&mut serf), ["member-join b"]);
@@ -302,8 +304,10 @@ mod tests {
         receive(&mut serf, at(0), leave("b", 8, false));
         serf.notice(at(0), &Notice::Joined(known("a", 2)));
         serf.notice(at(0), &Notice::Joined(known("b", 3)));
-        assert_eq!((status(&serf, "a"), status_ltime(&serf, "a")), (Some(Status::Alive), Some(7)));
-        assert_eq!((status(&serf, "b"), status_ltime(&serf, "b")), (Some(Status::Leaving), Some(8)));
+        assert_eq!(status(&serf, "a"), Some(Status::Alive));
+        assert_eq!(status_ltime(&serf, "a"), Some(7));
+        assert_eq!(status(&serf, "b"), Some(Status::Leaving));
+        assert_eq!(status_ltime(&serf, "b"), Some(8));
         assert_eq!(queued(&mut serf).len(), 2);
         assert_eq!(serf.stats().member_time, 9);
     }
@@ -317,13 +321,16 @@ mod tests {
         lost(&mut serf, 0, "a");
         lost(&mut serf, 0, "b");
         lost(&mut serf, 0, "stranger");
-        assert_eq!((status(&serf, "a"), status(&serf, "b")), (Some(Status::Left), Some(Status::Failed)));
+        assert_eq!(status(&serf, "a"), Some(Status::Left));
+        assert_eq!(status(&serf, "b"), Some(Status::Failed));
         assert_eq!(events(&mut serf), ["member-leave a", "member-failed b"]);
 
         lost(&mut serf, 0, "a");
         assert_eq!(lines(&mut serf), ["serf: Bad state when leaving: 3"]);
         let numbers = serf.stats();
-        assert_eq!((numbers.members, numbers.failed, numbers.left), (3, 1, 1));
+        assert_eq!(numbers.members, 3);
+        assert_eq!(numbers.failed, 1);
+        assert_eq!(numbers.left, 1);
     }
 
     #[test]
@@ -332,12 +339,11 @@ mod tests {
         receive(&mut serf, at(0), join("a", 5));
         lost(&mut serf, 0, "a");
         serf.notice(at(9), &Notice::Joined(known("a", 77)));
-        assert_eq!((status(&serf, "a"), status_ltime(&serf, "a")), (Some(Status::Alive), Some(5)));
+        assert_eq!(status(&serf, "a"), Some(Status::Alive));
+        assert_eq!(status_ltime(&serf, "a"), Some(5));
         assert_eq!(serf.member(&"a".into()).map(|member| member.addr.clone()), Some(Addr(vec![10, 0, 0, 77])));
-        assert_eq!(
-            (events(&mut serf), serf.stats().failed),
-            (vec!["member-failed a".into(), "member-join a".into()], 0)
-        );
+        assert_eq!(events(&mut serf), vec!["member-failed a".into(), "member-join a".into()]);
+        assert_eq!(serf.stats().failed, 0);
     }
 
     #[test]
@@ -355,10 +361,13 @@ mod tests {
         let mut serf = serf(&["a"]);
         receive(&mut serf, at(0), leave("a", 5, false));
         receive(&mut serf, at(0), join("a", 5));
-        assert_eq!((status(&serf, "a"), queued(&mut serf)), (Some(Status::Leaving), vec![leave("a", 5, false)]));
+        assert_eq!(status(&serf, "a"), Some(Status::Leaving));
+        assert_eq!(queued(&mut serf), vec![leave("a", 5, false)]);
         receive(&mut serf, at(0), join("a", 6));
-        assert_eq!((status(&serf, "a"), status_ltime(&serf, "a")), (Some(Status::Alive), Some(6)));
-        assert_eq!((queued(&mut serf), serf.stats().member_time), (vec![join("a", 6)], 7));
+        assert_eq!(status(&serf, "a"), Some(Status::Alive));
+        assert_eq!(status_ltime(&serf, "a"), Some(6));
+        assert_eq!(queued(&mut serf), vec![join("a", 6)]);
+        assert_eq!(serf.stats().member_time, 7);
         receive(&mut serf, at(0), join("a", 6));
         assert_eq!(queued(&mut serf), []);
     }
@@ -375,8 +384,10 @@ mod tests {
     fn this_node_refutes_a_foreign_leave_intent() {
         let mut serf = serf(&["a"]);
         receive(&mut serf, at(0), leave("me", 5, false));
-        assert_eq!((status(&serf, "me"), status_ltime(&serf, "me")), (Some(Status::Alive), Some(6)));
-        assert_eq!((queued(&mut serf), serf.stats().member_time), (vec![join("me", 6)], 7));
+        assert_eq!(status(&serf, "me"), Some(Status::Alive));
+        assert_eq!(status_ltime(&serf, "me"), Some(6));
+        assert_eq!(queued(&mut serf), vec![join("me", 6)]);
+        assert_eq!(serf.stats().member_time, 7);
         assert!(serf.is_staying());
     }
 
@@ -391,7 +402,8 @@ mod tests {
         assert_eq!(queued(&mut serf), [leave("a", 1, false)]);
         // A newer intent is forwarded, though it changes nothing.
         receive(&mut serf, at(0), leave("a", 2, false));
-        assert_eq!((queued(&mut serf), events(&mut serf).len()), (vec![leave("a", 2, false)], 0));
+        assert_eq!(queued(&mut serf), vec![leave("a", 2, false)]);
+        assert_eq!(events(&mut serf).len(), 0);
     }
 
     #[test]
@@ -404,16 +416,20 @@ mod tests {
         receive(&mut serf, at(0), leave("b", 2, true));
         let expected = ["member-failed a", "member-failed b", "member-leave a", "member-reap a", "member-leave b"];
         assert_eq!(events(&mut serf), [&expected[..], &["member-reap b"]].concat());
-        assert_eq!((status(&serf, "a"), status(&serf, "b"), serf.stats().members), (None, None, 2));
+        assert_eq!(status(&serf, "a"), None);
+        assert_eq!(status(&serf, "b"), None);
+        assert_eq!(serf.stats().members, 2);
 
         // A member that is alive has the broadcast timeout and the propagation delay to leave: 6 s.
         receive(&mut serf, at(0), leave("c", 1, true));
-        assert_eq!((status(&serf, "c"), serf.deadline()), (Some(Status::Leaving), Some(at(6000))));
+        assert_eq!(status(&serf, "c"), Some(Status::Leaving));
+        assert_eq!(serf.deadline(), Some(at(6000)));
 
         serf.tick(at(5999));
         assert_eq!(serf.stats().members, 2);
         serf.tick(at(6000));
-        assert_eq!((events(&mut serf), serf.stats().members), (vec!["member-reap c".to_owned()], 1));
+        assert_eq!(events(&mut serf), vec!["member-reap c".to_owned()]);
+        assert_eq!(serf.stats().members, 1);
     }
 
     #[test]
@@ -438,7 +454,8 @@ mod tests {
     fn a_join_is_broadcast() {
         let mut serf = serf(&["a"]);
         serf.join_intent(at(0));
-        assert_eq!((queued(&mut serf), status_ltime(&serf, "me")), (vec![join("me", 1)], Some(1)));
+        assert_eq!(queued(&mut serf), vec![join("me", 1)]);
+        assert_eq!(status_ltime(&serf, "me"), Some(1));
         assert_eq!(serf.stats().member_time, 2);
     }
 
@@ -448,31 +465,31 @@ mod tests {
         lost(&mut serf, 0, "a");
         drain(&mut serf);
         serf.force_leave(at(0), "a".into(), false);
-        assert_eq!(
-            (events(&mut serf), queued(&mut serf)),
-            (vec!["member-leave a".to_owned()], vec![leave("a", 1, false)])
-        );
+        assert_eq!(events(&mut serf), vec!["member-leave a".to_owned()]);
+        assert_eq!(queued(&mut serf), vec![leave("a", 1, false)]);
 
         serf.force_leave(at(0), "a".into(), true);
-        assert_eq!(
-            (events(&mut serf), queued(&mut serf)),
-            (vec!["member-reap a".to_owned()], vec![leave("a", 2, true)])
-        );
+        assert_eq!(events(&mut serf), vec!["member-reap a".to_owned()]);
+        assert_eq!(queued(&mut serf), vec![leave("a", 2, true)]);
 
         serf.force_leave(at(0), "stranger".into(), false);
-        assert_eq!((drain(&mut serf), queued(&mut serf).len(), serf.stats().member_time), (vec![], 1, 4));
+        assert_eq!(drain(&mut serf), vec![]);
+        assert_eq!(queued(&mut serf).len(), 1);
+        assert_eq!(serf.stats().member_time, 4);
 
         // No other member is alive to receive it.
         lost(&mut serf, 0, "b");
         serf.force_leave(at(0), "b".into(), false);
-        assert_eq!((status(&serf, "b"), queued(&mut serf)), (Some(Status::Left), vec![]));
+        assert_eq!(status(&serf, "b"), Some(Status::Left));
+        assert_eq!(queued(&mut serf), vec![]);
     }
 
     #[test]
     fn a_full_cluster_forgets_the_member_gone_for_longest() {
         let mut serf = serf_with(Config { members: 3, ..config() }, &["a", "b"]);
         serf.notice(at(0), &Notice::Joined(known("c", 4)));
-        assert_eq!((drain(&mut serf), status(&serf, "c")), (vec![], None));
+        assert_eq!(drain(&mut serf), vec![]);
+        assert_eq!(status(&serf, "c"), None);
         lost(&mut serf, 2, "b");
         lost(&mut serf, 1, "a");
         drain(&mut serf);

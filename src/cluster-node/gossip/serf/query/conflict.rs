@@ -116,7 +116,9 @@ mod tests {
         conflict(&mut one, "me");
         let sent = queued(&mut one);
         let [SerfMessage::Query(query)] = &sent[..] else { panic!("{sent:?}") };
-        assert_eq!((query.name.bytes(), &query.payload[..], query.flags), (&b"_serf_conflict"[..], &b"me"[..], 0));
+        assert_eq!(query.name.bytes(), &b"_serf_conflict"[..]);
+        assert_eq!(&query.payload[..], &b"me"[..]);
+        assert_eq!(query.flags, 0);
         votes.iter().zip(0..).for_each(|(host, n)| vote(&mut one, query, &format!("n{n}"), *host));
         drain(&mut one);
         assert_eq!(one.deadline(), Some(at(3200)));
@@ -149,14 +151,16 @@ mod tests {
     #[test]
     fn the_node_with_most_votes_stays() {
         let (outputs, lines) = result_of_vote(&[Some(1), Some(66), Some(1)]);
-        assert_eq!((outputs, lines), (vec![], vec!["serf: majority in name conflict resolution [2 / 3]".to_owned()]));
+        assert_eq!(outputs, vec![]);
+        assert_eq!(lines, vec!["serf: majority in name conflict resolution [2 / 3]".to_owned()]);
     }
 
     #[test]
     fn the_node_with_few_votes_quits() {
         let (outputs, lines) = result_of_vote(&[Some(66), None, Some(66)]);
         let why = "minority in name conflict resolution, quitting [0 / 3]".to_owned();
-        assert_eq!((outputs, lines), (vec![Output::Shutdown { why: why.clone() }], vec![format!("serf: {why}")]));
+        assert_eq!(outputs, vec![Output::Shutdown { why: why.clone() }]);
+        assert_eq!(lines, vec![format!("serf: {why}")]);
     }
 
     /// One forged datagram with its name must not stop a node that is alone.
@@ -189,7 +193,8 @@ mod tests {
         let mut serf = serf(&["a"]);
         conflict(&mut serf, "a");
         let line = "serf: Name conflict for 'a' both 10.0.0.1:7946 and 10.0.0.66:7946 are claiming";
-        assert_eq!((lines(&mut serf), queued(&mut serf)), (vec![line.to_owned()], vec![]));
+        assert_eq!(lines(&mut serf), vec![line.to_owned()]);
+        assert_eq!(queued(&mut serf), vec![]);
         let mut serf = serf_with(Config { resolve_conflicts: false, ..config() }, &["a"]);
         conflict(&mut serf, "me");
         assert_eq!(queued(&mut serf), []);

@@ -223,8 +223,12 @@ mod tests {
         let SerfMessage::Conflict(Some(member)) = payload(&ask(&mut serf, "_serf_conflict", b"a".to_vec())) else {
             panic!("no member")
         };
-        assert_eq!((member.name, member.addr, member.port), ("a".into(), Addr(vec![10, 0, 0, 2]), 7946));
-        assert_eq!((member.status, member.protocol_max, member.delegate_cur), (1, 5, 5));
+        assert_eq!(member.name, "a".into());
+        assert_eq!(member.addr, Addr(vec![10, 0, 0, 2]));
+        assert_eq!(member.port, 7946);
+        assert_eq!(member.status, 1);
+        assert_eq!(member.protocol_max, 5);
+        assert_eq!(member.delegate_cur, 5);
     }
 
     #[test]
@@ -300,12 +304,16 @@ mod tests {
         };
 
         let two = list(2);
-        assert_eq!((two.result, two.keys.map(|keys| keys.len()), two.message), (true, Some(2), "".into()));
+        assert!(two.result);
+        assert_eq!(two.keys.map(|keys| keys.len()), Some(2));
+        assert_eq!(two.message, "".into());
         assert_eq!(two.primary, "0000000000000000000000000000000000000000000=".into());
 
         let many = list(60);
         let shown = many.keys.map_or(0, |keys| keys.len());
         let message = format!("truncated key list response, showing first {shown} of 60 keys");
-        assert_eq!((many.result, many.message.to_string(), shown), (true, message, 17));
+        assert!(many.result);
+        assert_eq!(many.message.to_string(), message);
+        assert_eq!(shown, 17);
     }
 }

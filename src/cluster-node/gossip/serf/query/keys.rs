@@ -207,7 +207,8 @@ mod tests {
         assert_eq!(serf.keys(at(0), KeyOperation::Install(KEY.to_vec().into())), Ok(1));
 
         let query = asked(&mut serf);
-        assert_eq!((query.name.clone(), query.flags), ("_serf_install-key".into(), 0));
+        assert_eq!(query.name.clone(), "_serf_install-key".into());
+        assert_eq!(query.flags, 0);
         let request = KeyRequest { key: b"testkey16bytes!!".to_vec().into() };
         assert_eq!(query.payload, SerfMessage::KeyRequest(request).encode());
 
@@ -231,7 +232,8 @@ mod tests {
         answer(&mut serf, &query, "b", vec![6, 0xc0]);
 
         let report = report(&mut serf);
-        assert_eq!((report.error.as_str(), report.keys), ("3/3 nodes reported failure", None));
+        assert_eq!(report.error.as_str(), "3/3 nodes reported failure");
+        assert_eq!(report.keys, None);
         assert_eq!(report.messages.get(&"a".into()), Some(&message));
         assert_eq!(report.messages.get(&"b".into()), Some(&"Invalid key query response type".into()));
         let own = report.messages.get(&"me".into()).map(ToString::to_string);
@@ -265,7 +267,9 @@ mod tests {
 
         let report = report(&mut serf);
         let counts = report.keys.expect("keys");
-        assert_eq!((counts.get(&key("one")), counts.get(&key("two"))), (Some(&2), Some(&1)));
-        assert_eq!((report.error.as_str(), report.messages.get(&"a".into())), ("", Some(&message)));
+        assert_eq!(counts.get(&key("one")), Some(&2));
+        assert_eq!(counts.get(&key("two")), Some(&1));
+        assert_eq!(report.error.as_str(), "");
+        assert_eq!(report.messages.get(&"a".into()), Some(&message));
     }
 }

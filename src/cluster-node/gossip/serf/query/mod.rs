@@ -255,7 +255,8 @@ mod tests {
             name: "load".into(),
             payload: b"hello".to_vec(),
         };
-        assert_eq!((query, serf.stats().query_time), (expected, 2));
+        assert_eq!(query, expected);
+        assert_eq!(serf.stats().query_time, 2);
 
         let outputs = drain(&mut serf);
         // Its own ack does not use the network.
@@ -320,7 +321,8 @@ mod tests {
         let mut serf = self::serf(&["a"]);
         let request = QueryParams { timeout: Duration::from_secs(60), ..load_query() };
         serf.query(at(0), request).expect("a query");
-        assert_eq!((queued_query(&mut serf).timeout, serf.deadline()), (Duration::from_secs(60), Some(at(60_000))));
+        assert_eq!(queued_query(&mut serf).timeout, Duration::from_secs(60));
+        assert_eq!(serf.deadline(), Some(at(60_000)));
     }
 
     #[test]

@@ -296,11 +296,15 @@ mod tests {
         let [Output::Event(Event::Query { key, until, ltime: 5, name, payload, from })] = &outputs[..] else {
             panic!("{outputs:?}")
         };
-        assert_eq!((*until, *name == "load".into(), payload.len(), *from == "asker".into()), (at(1000), true, 0, true));
+        assert_eq!(*until, at(1000));
+        assert_eq!(*name, "load".into());
+        assert_eq!(payload.len(), 0);
+        assert_eq!(*from, "asker".into());
         assert_eq!(*key, 1);
         assert_eq!(ask(&mut serf, query(1)), []);
         assert_eq!(ask(&mut serf, query(2)).len(), 1);
-        assert_eq!((queued(&mut serf).len(), serf.stats().query_time), (2, 6));
+        assert_eq!(queued(&mut serf).len(), 2);
+        assert_eq!(serf.stats().query_time, 6);
     }
 
     #[test]
@@ -439,7 +443,8 @@ mod tests {
         let outputs = ask(&mut serf, Query { flags: flag::ACK, addr: Addr(vec![]), ..query(7) });
         assert_eq!(serf.respond(at(0), key_of(&outputs), vec![]), Ok(()));
         let outputs = ask(&mut serf, Query { flags: flag::ACK, port: 0, ..query(8) });
-        assert_eq!((sent(&outputs), drain(&mut serf)), (vec![], vec![]));
+        assert_eq!(sent(&outputs), vec![]);
+        assert_eq!(drain(&mut serf), vec![]);
     }
 
     #[test]
@@ -447,6 +452,7 @@ mod tests {
         let mut serf = serf(&["a"]);
         let first = key_of(&ask(&mut serf, query(0)));
         (1..=1024).for_each(|id| assert_eq!(ask(&mut serf, query(id)).len(), 1));
-        assert_eq!((serf.received_queries.len(), serf.respond(at(0), first, vec![])), (1024, Err(Refusal::Deadline)));
+        assert_eq!(serf.received_queries.len(), 1024);
+        assert_eq!(serf.respond(at(0), first, vec![]), Err(Refusal::Deadline));
     }
 }

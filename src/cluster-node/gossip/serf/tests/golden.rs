@@ -185,7 +185,8 @@ fn the_state_of_three_nodes_makes_the_same_bytes() {
     let state = &stream[stream.len() - 677..];
     let mut serf = node("a1", "web", &[("a2", 17947), ("a3", 17948)]);
     serf.merge_state(at(0), state, false);
-    assert_eq!((drain(&mut serf).len(), serf.stats().event_time), (2, 3));
+    assert_eq!(drain(&mut serf).len(), 2);
+    assert_eq!(serf.stats().event_time, 3);
     // The clocks of the node have advanced to those of the merged state.
     assert_eq!(serf.local_state(false), state);
 }
@@ -198,7 +199,8 @@ fn the_state_of_a_real_agent_has_members_that_left() {
     serf.notice(at(0), &Notice::Left(known("d3", 1)));
     serf.merge_state(at(0), &stream[stream.len() - 601..], false);
     let entry = serf.members.get(&"d3".into()).map(|entry| (entry.member.status, entry.status_ltime));
-    assert_eq!((entry, serf.intents.len()), (Some((Status::Left, 6)), 2));
+    assert_eq!(entry, Some((Status::Left, 6)));
+    assert_eq!(serf.intents.len(), 2);
 }
 
 #[test]
@@ -238,6 +240,7 @@ fn the_tags_of_older_protocols_are_read() {
         let tags = tags::decode(&alive.meta);
         let config = Config { protocol, tags, ..Config::new("a".into(), Addr(vec![127, 0, 0, 1]), 17946) };
         let serf = Serf::new(config, SnapshotState::default(), at(0), &mut SplitMix64(1)).expect("a node");
-        assert_eq!((&serf.versions()[..], serf.meta()), (&alive.vsn[..], alive.meta), "{vector}");
+        assert_eq!(&serf.versions()[..], &alive.vsn[..], "{vector}");
+        assert_eq!(serf.meta(), alive.meta, "{vector}");
     }
 }

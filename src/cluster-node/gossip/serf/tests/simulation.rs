@@ -174,7 +174,9 @@ fn every_member_answers_a_query_once() {
         let replies = &cluster.replies[&(3, key)];
         let acks = replies.iter().filter(|reply| matches!(reply, Reply::Ack(_))).count();
         // 8 acks, 8 responses, and the end of the query.
-        assert_eq!((acks, replies.len(), replies.last()), (8, 17, Some(&Reply::Done)));
+        assert_eq!(acks, 8);
+        assert_eq!(replies.len(), 17);
+        assert_eq!(replies.last(), Some(&Reply::Done));
     }
 }
 
@@ -208,7 +210,9 @@ fn a_key_operation_reaches_all_members() {
     cluster.nodes[5].keys(cluster.now, KeyOperation::Install(key.into())).expect("a query");
     cluster.rounds(10);
     let [report] = &cluster.reports[..] else { panic!("{:?}", cluster.reports) };
-    assert_eq!((report.error.as_str(), report.nodes, report.responses), ("", 8, 8));
+    assert_eq!(report.error.as_str(), "");
+    assert_eq!(report.nodes, 8);
+    assert_eq!(report.responses, 8);
 }
 
 #[test]

@@ -315,7 +315,9 @@ mod tests {
         assert_eq!(targets, [address_of("b"), address_of("c"), address_of("d")]);
 
         let (_, trip, payload) = &fixture.delegate.trips[0];
-        assert_eq!((fixture.delegate.trips.len(), *trip, payload.as_slice()), (3, millis(3), &b"there"[..]));
+        assert_eq!(fixture.delegate.trips.len(), 3);
+        assert_eq!(*trip, millis(3));
+        assert_eq!(payload.as_slice(), &b"there"[..]);
     }
 
     #[test]
@@ -325,8 +327,12 @@ mod tests {
         let Some((_, Action::Send { to, node_pmax, parts })) = sent.first() else { panic!("a ping: {sent:?}") };
         let Ok(Message::Ping(ping)) = Message::decode(&parts[0]) else { panic!("a ping") };
         let source = ping.source.expect("it says so");
-        assert_eq!((*to, *node_pmax, ping.node), (address_of("b"), None, "b".into()));
-        assert_eq!((source.addr.0, source.port, source.node), (vec![10, 0, 0, 1], 7946, "me".into()));
+        assert_eq!(*to, address_of("b"));
+        assert_eq!(*node_pmax, None);
+        assert_eq!(ping.node, "b".into());
+        assert_eq!(source.addr.0, vec![10, 0, 0, 1]);
+        assert_eq!(source.port, 7946);
+        assert_eq!(source.node, "me".into());
     }
 
     #[test]
@@ -345,7 +351,8 @@ mod tests {
         }
 
         let (_, ping, deadline) = stream.expect("a stream is asked for");
-        assert_eq!((ping.seq, deadline), (seq, start + millis(1000)));
+        assert_eq!(ping.seq, seq);
+        assert_eq!(deadline, start + millis(1000));
 
         // An ack through another member counts as well.
         ack(&mut fixture, seq);

@@ -209,7 +209,8 @@ mod tests {
 
         let [(to, messages)] = &sent[..] else { panic!("{sent:?}") };
         let [Message::Ping(ping)] = &messages[..] else { panic!("{messages:?}") };
-        assert_eq!((*to, &ping.node), (address_of("c"), &"c".into()));
+        assert_eq!(*to, address_of("c"));
+        assert_eq!(&ping.node, &"c".into());
         assert_eq!(ping.source.as_ref().map(|source| source.node.clone()), Some("me".into()));
 
         for _ in 0..2 {
@@ -255,6 +256,7 @@ mod tests {
         assert_eq!(fixture.sent().len(), MAX_PENDING_RELAYS);
         fixture.now += Duration::from_millis(500);
         fixture.handle(Event::Tick);
-        assert_eq!((fixture.swim.relays.waiting.len(), fixture.swim.relays.deadlines.len()), (0, 0));
+        assert_eq!(fixture.swim.relays.waiting.len(), 0);
+        assert_eq!(fixture.swim.relays.deadlines.len(), 0);
     }
 }

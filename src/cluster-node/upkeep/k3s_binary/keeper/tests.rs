@@ -202,7 +202,8 @@ fn a_power_cut_at_any_step_loses_neither_the_trial_nor_the_way_back() {
             run(&mut keeper, &mut facts, 999, |_| None);
 
             let is_good = [NEW, OLD].contains(&binary);
-            assert_eq!((facts.selected, facts.service), (Some(if is_good { binary } else { OLD }), Service::Up));
+            assert_eq!(facts.selected, Some(if is_good { binary } else { OLD }));
+            assert_eq!(facts.service, Service::Up);
             if is_good {
                 assert_eq!(keeper.switch(&facts), Switch::Done);
             } else {
@@ -266,7 +267,8 @@ fn a_failed_k3s_stays_selected_while_its_rollback_is_refused() {
 
     facts.service = Service::Down;
     run(&mut keeper, &mut facts, 30, |_| None);
-    assert_eq!((facts.selected, keeper.problem(&facts)), (Some(OLD), None));
+    assert_eq!(facts.selected, Some(OLD));
+    assert_eq!(keeper.problem(&facts), None);
 }
 
 #[test]

@@ -257,7 +257,8 @@ mod tests {
         ] {
             let job = UnitStatus { schedule: Some("@daily".into()), ..unit(state, None) };
             let status = Status { units: vec![job.clone()], ..Status::default() };
-            assert_eq!((systemd_state(&job).active, system_state(&status)), (active, system), "{state}");
+            assert_eq!(systemd_state(&job).active, active, "{state}");
+            assert_eq!(system_state(&status), system, "{state}");
         }
     }
 
@@ -295,7 +296,8 @@ mod tests {
         assert_eq!(is_active(&[Some(&off), None]), NOT_ACTIVE);
         assert_eq!(is_active(&[None, None]), NO_SUCH_UNIT);
         assert_eq!(is_failed(&[Some(&up), Some(&failed)]), OK);
-        assert_eq!((is_failed(&[Some(&up)]), is_failed(&[None])), (FAILURE, NO_SUCH_UNIT));
+        assert_eq!(is_failed(&[Some(&up)]), FAILURE);
+        assert_eq!(is_failed(&[None]), NO_SUCH_UNIT);
     }
 
     #[test]
@@ -331,7 +333,8 @@ mod tests {
             (vec![unit("failed", None), needs("waiting", &["failed?"])], false, "degraded"),
         ] {
             let status = Status { units, ..Status::default() };
-            assert_eq!((is_starting_up(&status), system_state(&status)), (expected, word), "{:?}", status.units);
+            assert_eq!(is_starting_up(&status), expected, "{:?}", status.units);
+            assert_eq!(system_state(&status), word, "{:?}", status.units);
         }
     }
 
@@ -378,37 +381,26 @@ mod tests {
 
     #[test]
     fn names() {
-        assert_eq!(
-            (unit_id("web"), unit_id("web.service"), unit_id("a.b")),
-            ("web.service".into(), "web.service".into(), "a.b.service".into())
-        );
+        assert_eq!(unit_id("web"), "web.service".into());
+        assert_eq!(unit_id("web.service"), "web.service".into());
+        assert_eq!(unit_id("a.b"), "a.b.service".into());
 
-        assert_eq!(
-            (
-                strip_service_suffix("web.service"),
-                strip_service_suffix("web"),
-                strip_service_suffix(".service"),
-                strip_service_suffix("a.timer")
-            ),
-            ("web", "web", ".service", "a.timer")
-        );
+        assert_eq!(strip_service_suffix("web.service"), "web");
+        assert_eq!(strip_service_suffix("web"), "web");
+        assert_eq!(strip_service_suffix(".service"), ".service");
+        assert_eq!(strip_service_suffix("a.timer"), "a.timer");
 
-        assert_eq!(
-            (
-                unsupported_type("a.timer"),
-                unsupported_type("a.b"),
-                unsupported_type("a.service"),
-                unsupported_type("a")
-            ),
-            (Some("timer"), None, None, None)
-        );
+        assert_eq!(unsupported_type("a.timer"), Some("timer"));
+        assert_eq!(unsupported_type("a.b"), None);
+        assert_eq!(unsupported_type("a.service"), None);
+        assert_eq!(unsupported_type("a"), None);
 
         let unit = |name: &str| UnitStatus { name: name.into(), ..UnitStatus::default() };
         let status = Status { units: ["a", "a.service", "b"].map(unit).to_vec(), ..Status::default() };
         let find_unit = |typed| super::find_unit(&status, typed).map(|unit| unit.name.as_str());
-        assert_eq!(
-            (find_unit("a"), find_unit("a.service"), find_unit("b.service"), find_unit("c")),
-            (Some("a"), Some("a.service"), Some("b"), None)
-        );
+        assert_eq!(find_unit("a"), Some("a"));
+        assert_eq!(find_unit("a.service"), Some("a.service"));
+        assert_eq!(find_unit("b.service"), Some("b"));
+        assert_eq!(find_unit("c"), None);
     }
 }

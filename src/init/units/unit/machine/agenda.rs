@@ -243,7 +243,8 @@ mod tests {
     fn the_first_alarm_is_known_and_each_rings_once() {
         for count in 0..20 {
             let mut alarms = Alarms::of(count);
-            assert_eq!((alarms.first(), alarms.due_unit(Time::from_nanos(99))), (None, None));
+            assert_eq!(alarms.first(), None);
+            assert_eq!(alarms.due_unit(Time::from_nanos(99)), None);
             let time = |position: usize| Time::from_nanos((position as u64 * 7 + 3) % 10);
             (0..count).for_each(|position| alarms.set(position, time(position)));
 

@@ -265,7 +265,8 @@ mod tests {
         assert_eq!(resource("as"), libc::RLIMIT_AS);
         assert_eq!(resource("rttime"), libc::RLIMIT_RTTIME);
         let capability = |name| CAPABILITIES.iter().position(|known| *known == name);
-        assert_eq!((capability("SYS_ADMIN"), capability("CHECKPOINT_RESTORE")), (Some(21), Some(40)));
+        assert_eq!(capability("SYS_ADMIN"), Some(21));
+        assert_eq!(capability("CHECKPOINT_RESTORE"), Some(40));
         assert_eq!(CAPABILITIES.len(), 41);
     }
 
@@ -274,6 +275,7 @@ mod tests {
         for stage in Stage::ALL {
             assert_eq!(Stage::from_number(stage as i32), stage);
         }
-        assert_eq!((Stage::from_number(99), Stage::Exec as i32), (Stage::Exec, 16));
+        assert_eq!(Stage::from_number(99), Stage::Exec);
+        assert_eq!(Stage::Exec as i32, 16);
     }
 }

@@ -127,7 +127,8 @@ mod tests {
 
         let found: Vec<&str> = table.units.iter().map(|unit| unit.name.as_str()).collect();
         assert_eq!(found, ["new", "net", "web", "db", "unknown"]);
-        assert_eq!((&table.units[2].needs, &table.units[2].wants), (&vec![need(3)], &vec![UnitId(1)]));
+        assert_eq!(&table.units[2].needs, &vec![need(3)]);
+        assert_eq!(&table.units[2].wants, &vec![UnitId(1)]);
         assert_eq!(table.units[3].binds, [UnitId(1)]);
         assert_eq!(table.units[4], Unit::new("unknown", Vec::new()));
     }

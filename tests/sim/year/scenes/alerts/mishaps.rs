@@ -106,7 +106,8 @@ fn a_node_that_stays_cut_off_reports_the_others_when_it_is_online_again() {
         house.play(30 * MINUTE + seconds);
         house.set_outcome(&Outcome::Delivered);
         house.play(8 * MINUTE);
-        assert_eq!((house.news(), house.inbox.posts), ([1, 2].map(|at| (News::Fault, Kind::Missing, at)).to_vec(), 2));
+        assert_eq!(house.news(), [1, 2].map(|at| (News::Fault, Kind::Missing, at)).to_vec());
+        assert_eq!(house.inbox.posts, 2);
     }
 }
 

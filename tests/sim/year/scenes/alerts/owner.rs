@@ -51,13 +51,15 @@ fn a_dead_node_and_its_workloads_share_one_post_and_one_recovery() {
         house.play(lag);
         house.health(1).findings = workloads(30);
         house.play(20 * MINUTE);
-        assert_eq!((house.news().len(), house.inbox.posts), (31, 1), "{lag}");
+        assert_eq!(house.news().len(), 31, "{lag}");
+        assert_eq!(house.inbox.posts, 1, "{lag}");
 
         house.on(2);
         house.play(lag);
         house.health(1).findings.clear();
         house.play(20 * MINUTE);
-        assert_eq!((house.news().len(), house.inbox.posts), (31, 2), "{lag}");
+        assert_eq!(house.news().len(), 31, "{lag}");
+        assert_eq!(house.inbox.posts, 2, "{lag}");
     }
 }
 
@@ -95,7 +97,8 @@ fn a_power_cut_of_the_house_makes_one_post() {
         house.play(MINUTE);
     }
     house.play(60 * MINUTE);
-    assert_eq!((house.news().len(), house.inbox.posts), (6, 1));
+    assert_eq!(house.news().len(), 6);
+    assert_eq!(house.inbox.posts, 1);
 }
 
 #[test]
@@ -114,7 +117,8 @@ fn one_reminder_a_day_lists_what_is_open_whichever_node_sends() {
 
         let reminders = house.news().into_iter().filter(|(news, ..)| *news == News::Reminder).count();
         // Three reminders of two lines each, after the first post.
-        assert_eq!((reminders, house.inbox.posts), (3 * 2, 1 + 3), "{count}");
+        assert_eq!(reminders, 3 * 2, "{count}");
+        assert_eq!(house.inbox.posts, 1 + 3, "{count}");
     }
 }
 
@@ -161,5 +165,6 @@ fn a_slow_node_is_not_reported_as_an_older_version() {
     house.machines[1].script.ignores_polls = true;
     house.machines[1].script.is_slow = true;
     house.play(10 * MINUTE);
-    assert_eq!((house.news(), house.alerts(0).status().findings()), (vec![], vec![]));
+    assert_eq!(house.news(), vec![]);
+    assert_eq!(house.alerts(0).status().findings(), vec![]);
 }

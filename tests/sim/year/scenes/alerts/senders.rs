@@ -12,7 +12,9 @@ fn a_cluster_at_rest_sends_one_poll_a_minute_and_heartbeats() {
     house.inbox.heartbeats = Vec::new();
     house.play(60 * MINUTE);
     // A poll of nine nodes and its answer each minute, and a heartbeat every five minutes.
-    assert_eq!((house.inbox.posts, house.inbox.messages, house.inbox.heartbeats.len()), (0, 60 * 9 * 2, 12));
+    assert_eq!(house.inbox.posts, 0);
+    assert_eq!(house.inbox.messages, 60 * 9 * 2);
+    assert_eq!(house.inbox.heartbeats.len(), 12);
 }
 
 #[test]
@@ -91,7 +93,8 @@ fn rollouts_and_power_cuts_send_nothing() {
         }
 
         house.play(60 * MINUTE);
-        assert_eq!((house.news(), house.senders().len()), (vec![], 1), "{seed}");
+        assert_eq!(house.news(), vec![], "{seed}");
+        assert_eq!(house.senders().len(), 1, "{seed}");
     }
 }
 
@@ -160,7 +163,8 @@ fn both_halves_of_a_partition_send_and_every_fault_gets_its_recovery() {
         house.set_outcome(&Outcome::Delivered);
         house.play(60 * MINUTE);
         let recoveries: Vec<_> = faults.into_iter().map(|(_, kind, node)| (News::Recovery, kind, node)).collect();
-        assert_eq!((house.news(), house.senders().len()), (recoveries, 1));
+        assert_eq!(house.news(), recoveries);
+        assert_eq!(house.senders().len(), 1);
     }
 }
 
@@ -176,7 +180,8 @@ fn the_one_node_that_is_able_to_post_takes_over() {
 
         house.off(9, Presence::Lost);
         house.play(10 * MINUTE);
-        assert_eq!((house.news(), house.sender()), (vec![(News::Fault, Kind::Missing, 9)], able));
+        assert_eq!(house.news(), vec![(News::Fault, Kind::Missing, 9)]);
+        assert_eq!(house.sender(), able);
         assert_eq!(house.alerts(0).status().post_failure.is_some(), able != 0);
     }
 }
@@ -199,7 +204,8 @@ fn failed_posts_are_retried_with_backoff_and_stop_the_heartbeat() {
     house.set_outcome(&Outcome::Delivered);
     house.inbox.heartbeats.clear();
     house.play(6 * MINUTE);
-    assert_eq!((house.news(), house.inbox.heartbeats.is_empty()), (vec![(News::Event, Kind::Upgrade, 1)], false));
+    assert_eq!(house.news(), vec![(News::Event, Kind::Upgrade, 1)]);
+    assert!(!house.inbox.heartbeats.is_empty());
 
     house.play(61 * MINUTE);
     assert!(statuses(&house).iter().all(|status| status.findings().is_empty()));
