@@ -9,6 +9,8 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use der::asn1::{AnyRef, GeneralizedTime, UtcTime};
+use der::{DateTime, Decode, Reader, SliceReader, Tag, Tagged};
 
 use crate::role::Role;
 use base::UnixTime;
@@ -19,13 +21,6 @@ pub(super) const DAY: Duration = Duration::from_secs(86_400);
 const CA_WARNING_TIME: Duration = DAY.saturating_mul(180);
 /// A certificate that becomes valid this soon is not reported: clocks differ a little.
 const MAX_SKEW: Duration = Duration::from_secs(3600);
-
-/// RFC 5280, 4.1: the serial number, the algorithm and the issuer precede the validity, and the subject follows it.
-const VALIDITY_INDEX: usize = 3;
-const SUBJECT_INDEX: usize = 4;
-/// The DER tags of times. A `UTCTime` has a year of two digits, and a `GeneralizedTime` one of four.
-const UTC_TIME: u8 = 0x17;
-const GENERALIZED_TIME: u8 = 0x18;
 
 /// The files of every node, below the data directory.
 const AGENT_FILES: &[&str] = &[
@@ -77,9 +72,10 @@ pub enum Stage {
 impl Validity {
     /// Parses the first certificate of a PEM file, in which k3s puts the certificates of the CAs after it.
     pub fn parse(pem: &str) -> Option<Validity> {
-        let validity = field(pem, VALIDITY_INDEX)?;
-        let mut times = elements(&validity).map(parse_time);
-        Some(Validity { not_before: times.next()??, not_after: times.next()?? })
+        let certificate = first_certificate(pem)?;
+        let validity = Fields::parse(&certificate)?.validity;
+        let [not_before, not_after] = children(validity)?[..] else { return None };
+        Some(Validity { not_before: parse_time(not_before)?, not_after: parse_time(not_after)? })
     }
 
     /// When the stage begins. Each stage begins a fixed number of days before the expiry. For a short-lived certificate
@@ -107,69 +103,72 @@ impl Validity {
 
 /// The name of the Node for which kubelet's client certificate was issued.
 pub fn node_name(pem: &str) -> Option<String> {
-    let subject = field(pem, SUBJECT_INDEX)?;
-    let mut attributes = elements(&subject).flat_map(|(_, set)| elements(set));
-    // The subject is a list of sets of attributes. Each attribute has a type, and then a value.
-    let name = attributes.find_map(|(_, attribute)| {
-        let (_, value) = elements(attribute).nth(1)?;
-        value.strip_prefix(b"system:node:")
-    })?;
-    String::from_utf8(name.to_vec()).ok()
-}
+    let certificate = first_certificate(pem)?;
+    let subject = Fields::parse(&certificate)?.subject;
 
-/// A field of the first certificate of a PEM file. The index does not count the optional version.
-fn field(pem: &str, index: usize) -> Option<Vec<u8>> {
-    const SEQUENCE: u8 = 0x30;
-    const VERSION: u8 = 0xa0;
-    let (base64, _) = pem.split_once("-----BEGIN CERTIFICATE-----")?.1.split_once("-----END")?;
-    let der = STANDARD.decode(base64.split_whitespace().collect::<String>()).ok()?;
-    let (SEQUENCE, certificate) = elements(&der).next()? else { return None };
-    let (SEQUENCE, signed) = elements(certificate).next()? else { return None };
-    let (SEQUENCE, field) = elements(signed).skip_while(|(tag, _)| *tag == VERSION).nth(index)? else { return None };
-    Some(field.to_vec())
-}
-
-/// The tags and contents of the DER elements in `bytes`, up to the first damaged one.
-fn elements(mut bytes: &[u8]) -> impl Iterator<Item = (u8, &[u8])> {
-    std::iter::from_fn(move || {
-        let (&[tag, first], rest) = bytes.split_first_chunk()?;
-        // A short length is the byte itself. From 0x81 on, the byte says how many bytes of length follow.
-        let (length, rest) = match first {
-            0..=0x7f => (usize::from(first), rest),
-            0x81..=0x83 => {
-                let (digits, rest) = rest.split_at_checked(usize::from(first & 0x7f))?;
-                (digits.iter().fold(0, |length, digit| length << 8 | usize::from(*digit)), rest)
+    for attribute_set in children(subject)? {
+        for attribute in children(attribute_set)? {
+            if let [_type, value] = children(attribute)?[..]
+                && let Some(name) = value.value().strip_prefix(b"system:node:")
+            {
+                return String::from_utf8(name.to_vec()).ok();
             }
-            _ => return None,
-        };
-        let (content, after) = rest.split_at_checked(length)?;
-        bytes = after;
-        Some((tag, content))
-    })
+        }
+    }
+    None
 }
 
-/// Parses a time of Kubernetes, such as `2026-01-02T03:04:05Z`. It is a `GeneralizedTime` with separators.
+/// The first certificate of a PEM file, as DER.
+fn first_certificate(pem: &str) -> Option<Vec<u8>> {
+    let (_, rest) = pem.split_once("-----BEGIN CERTIFICATE-----")?;
+    let (base64, _) = rest.split_once("-----END")?;
+    STANDARD.decode(base64.split_whitespace().collect::<String>()).ok()
+}
+
+/// The fields that we need of a certificate (RFC 5280, 4.1). The crate x509-cert would refuse the whole certificate
+/// for a date before 1970, which a backdated one has if its issuer's clock was not set.
+struct Fields<'a> {
+    validity: AnyRef<'a>,
+    subject: AnyRef<'a>,
+}
+
+impl Fields<'_> {
+    fn parse(certificate: &[u8]) -> Option<Fields<'_>> {
+        let certificate = AnyRef::from_der(certificate).ok()?;
+        let [signed_part, ..] = children(certificate)?[..] else { return None };
+
+        let mut fields = children(signed_part)?;
+        // Drops the optional fields, such as the version.
+        fields.retain(|field| !field.tag().is_context_specific());
+        let [_serial, _algorithm, _issuer, validity, subject, ..] = fields[..] else { return None };
+        Some(Fields { validity, subject })
+    }
+}
+
+/// The elements of a sequence or a set.
+fn children(parent: AnyRef<'_>) -> Option<Vec<AnyRef<'_>>> {
+    let mut reader = SliceReader::new(parent.value()).ok()?;
+    let mut children = Vec::new();
+    while !reader.is_finished() {
+        children.push(AnyRef::decode(&mut reader).ok()?);
+    }
+    Some(children)
+}
+
+/// Parses a time of Kubernetes, such as `2026-01-02T03:04:05Z`.
 pub(crate) fn parse_api_time(text: &str) -> Option<UnixTime> {
-    parse_time((GENERALIZED_TIME, text.replace(['-', 'T', ':'], "").as_bytes()))
+    let time: DateTime = text.parse().ok()?;
+    Some(UnixTime::EPOCH + time.unix_duration())
 }
 
-/// Parses a `UTCTime` or a `GeneralizedTime`. A time before 1970 counts as that year's start.
-fn parse_time((tag, text): (u8, &[u8])) -> Option<UnixTime> {
-    let digits =
-        text.strip_suffix(b"Z").filter(|digits| digits.len() % 2 == 0 && digits.iter().all(u8::is_ascii_digit))?;
-    let pairs: Vec<i64> = digits.chunks(2).map(|pair| i64::from((pair[0] - b'0') * 10 + pair[1] - b'0')).collect();
-    let (year, rest) = match (tag, pairs.as_slice()) {
-        (UTC_TIME, [year, rest @ ..]) => (year + if *year < 50 { 2000 } else { 1900 }, rest),
-        (GENERALIZED_TIME, [century, year, rest @ ..]) => (century * 100 + year, rest),
-        _ => return None,
+/// Parses a `UTCTime` or a `GeneralizedTime`. The years 1950 to 1969 count as the start of 1970.
+fn parse_time(time: AnyRef<'_>) -> Option<UnixTime> {
+    let since_epoch = match (time.tag(), time.value()) {
+        (Tag::UtcTime, [b'5' | b'6', ..]) => Duration::ZERO,
+        (Tag::UtcTime, _) => time.decode_as::<UtcTime>().ok()?.to_unix_duration(),
+        _ => time.decode_as::<GeneralizedTime>().ok()?.to_unix_duration(),
     };
-    let &[month @ 1..=12, day @ 1..=31, hour, minute, second] = rest else { return None };
-    // The usual days-from-civil formula. Years begin in March, so that the leap day is the last day of a year.
-    // `(153 * month + 2) / 5` counts the days before the month, and 719,468 is the day of 1970-01-01.
-    let (year, month) = if month > 2 { (year, month - 3) } else { (year - 1, month + 9) };
-    let days = year * 365 + year / 4 - year / 100 + year / 400 + (153 * month + 2) / 5 + day - 1 - 719_468;
-    let secs = ((days * 24 + hour) * 60 + minute) * 60 + second;
-    Some(UnixTime::from_secs(secs.try_into().unwrap_or(0)))
+    Some(UnixTime::EPOCH + since_epoch)
 }
 
 /// A certificate of this node.
@@ -290,9 +289,7 @@ mod tests {
     use base64::Engine;
     use base64::engine::general_purpose::STANDARD;
 
-    use super::{
-        Certificate, Certificates, DAY, GENERALIZED_TIME, Role, Stage, UTC_TIME, UnixTime, Validity, parse_time,
-    };
+    use super::{AnyRef, Certificate, Certificates, DAY, Role, Stage, Tag, UnixTime, Validity, parse_time};
 
     const fn midnight(day: u64) -> UnixTime {
         UnixTime::from_secs(day * DAY.as_secs())
@@ -310,6 +307,10 @@ IRmYdOmNuDUFWQnrmfWjzQqj5O/1hCJSi7wO";
         Validity { not_before: UnixTime::from_secs(1_709_208_001), not_after: UnixTime::from_secs(2_556_144_000) };
     const YEAR: Validity = Validity { not_before: midnight(1000), not_after: midnight(1365) };
 
+    fn time(tag: Tag, text: &[u8]) -> Option<UnixTime> {
+        parse_time(AnyRef::new(tag, text).unwrap())
+    }
+
     fn pem(base64: &str) -> String {
         format!("-----BEGIN CERTIFICATE-----\n{base64}\n-----END CERTIFICATE-----\n")
     }
@@ -318,9 +319,9 @@ IRmYdOmNuDUFWQnrmfWjzQqj5O/1hCJSi7wO";
     fn the_first_certificate_of_a_file_counts() {
         assert_eq!(Validity::parse(&(pem(BASE64) + &pem("AAAA"))), Some(DATES));
         assert_eq!(Validity::parse(&(pem("AAAA") + &pem(BASE64))), None);
-        assert_eq!(parse_time((UTC_TIME, b"691231235959Z")), Some(UnixTime::EPOCH));
-        assert_eq!(parse_time((GENERALIZED_TIME, b"99991231235959Z")), Some(UnixTime::from_secs(253_402_300_799)));
-        assert_eq!(parse_time((UTC_TIME, b"241301000000Z")), None);
+        assert_eq!(time(Tag::UtcTime, b"691231235959Z"), Some(UnixTime::EPOCH));
+        assert_eq!(time(Tag::GeneralizedTime, b"99991231235959Z"), Some(UnixTime::from_secs(253_402_300_799)));
+        assert_eq!(time(Tag::UtcTime, b"241301000000Z"), None);
     }
 
     #[test]
