@@ -124,7 +124,7 @@ fn without_nat_a_blocked_tunnel_is_forwarded_and_closed_ports_are_named() {
 
     block(&other, "udp dport 51820");
     eventually("the closed UDP port", &nodes, || {
-        one.cli(&["status", "--check"]).2.contains("is UDP open to 203.0.113.12:51820")
+        one.cli(&["status", "--check"]).1.contains("is UDP open to 203.0.113.12:51820")
     });
     nft(&other.node.namespace, "delete table ip provider");
     is_healthy(&nodes);
