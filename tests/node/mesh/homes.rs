@@ -129,7 +129,13 @@ fn has_endpoint(from: &RunningNode, to: &RunningNode, endpoint: &str) {
 
 #[track_caller]
 fn is_healthy(nodes: &[&RunningNode]) {
-    eventually("all are healthy", nodes, || nodes.iter().all(|node| node.cli(&["status", "--check"]).0 == Some(0)));
+    eventually("all are healthy", nodes, || {
+        nodes.iter().all(|node| {
+            // A broken peer is only a warning, which the exit code does not show.
+            let (code, out, _) = node.cli(&["status", "--check"]);
+            code == Some(0) && !out.contains("no path to ") && !out.contains("no tunnel to ")
+        })
+    });
 }
 
 /// Drops the packets that arrive at the host's outer interface and match `rule`, in the table `provider`.
