@@ -220,7 +220,7 @@ fn a_peer_whose_clock_is_hours_ahead_is_a_warning_in_the_status() {
     let one = RunningNode::start(one, "192.0.2.1");
     let two = RunningNode::start(two, "192.0.2.2");
     assert_eq!(two.cli(&["join", "192.0.2.1"]).0, Some(0));
-    let is_healthy = || one.cli(&["status", "--check"]).0 == Some(0) && two.cli(&["status", "--check"]).0 == Some(0);
+    let is_healthy = || one.check_health_and_tunnels().is_ok() && two.check_health_and_tunnels().is_ok();
     wait_until("both are healthy", EVENTUALLY, is_healthy);
 
     let mut buffer = [0; 64];

@@ -141,7 +141,7 @@ impl Cluster {
                 && self.keyring(*at) == self.keyring(members[0])
                 && members.iter().all(|other| other == at || has_peer(*at, *other))
                 && !outsiders.iter().any(|other| has_peer(*at, *other))
-                && (members.len() == 1 || self[*at].cli(&["status", "--check"]).0 == Some(0))
+                && (members.len() == 1 || self[*at].check_health_and_tunnels().is_ok())
         };
         let state = |at: &u8| format!("{}{}", self[*at].cli(&["status"]).1, self[*at].log());
         assert!(

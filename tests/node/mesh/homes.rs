@@ -129,13 +129,7 @@ fn has_endpoint(from: &RunningNode, to: &RunningNode, endpoint: &str) {
 
 #[track_caller]
 fn is_healthy(nodes: &[&RunningNode]) {
-    eventually("all are healthy", nodes, || {
-        nodes.iter().all(|node| {
-            // A broken peer is only a warning, which the exit code does not show.
-            let (code, out, _) = node.cli(&["status", "--check"]);
-            code == Some(0) && !out.contains("no path to ") && !out.contains("no tunnel to ")
-        })
-    });
+    eventually("all are healthy", nodes, || nodes.iter().all(|node| node.check_health_and_tunnels().is_ok()));
 }
 
 /// Drops the packets that arrive at the host's outer interface and match `rule`, in the table `provider`.

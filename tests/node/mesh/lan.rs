@@ -83,7 +83,7 @@ fn the_first_node_of_a_network_says_that_it_searches_and_is_healthy() {
     for running in [&first, &second] {
         let status = running.cli(&["status"]).1;
         assert!(!status.contains("\nalone "), "{status}");
-        wait_until("it is healthy", EVENTUALLY, || running.cli(&["status", "--check"]).0 == Some(0));
+        wait_until("it is healthy", EVENTUALLY, || running.check_health_and_tunnels().is_ok());
     }
 }
 

@@ -257,7 +257,7 @@ fn a_new_route_that_shadows_a_peer_is_reported() {
     need!(no_wireguard());
 
     let (one, two) = pair();
-    let healthy = || one.cli(&["status", "--check"]).0 == Some(0);
+    let healthy = || one.check_health_and_tunnels().is_ok();
     wait_until("a tunnel", SETTLE_TIMEOUT, healthy);
 
     let [first, second, third, _] = two.node.address.octets();

@@ -25,11 +25,10 @@ fn check_health_until(running: &RunningNode, began: Instant, end: Instant) -> (u
     let mut failed = Vec::new();
     while Instant::now() < end {
         let next = Instant::now() + SECOND;
-        let (code, out, err) = running.cli(&["status", "--check"]);
         checks += 1;
-        if code != Some(0) {
+        if let Err(output) = running.check_health_and_tunnels() {
             let after = began.elapsed().as_secs();
-            failed.push(format!("{} after {after} s: {code:?}: {out}{err}", running.node.interface));
+            failed.push(format!("{} after {after} s: {output}", running.node.interface));
         }
         thread::sleep(next.saturating_duration_since(Instant::now()));
     }
@@ -53,7 +52,7 @@ fn nodes_at_rest_are_healthy_at_every_second() {
     }
     let all: Vec<&RunningNode> = running_nodes.iter().collect();
     connected(&all);
-    let healthy = || all.iter().all(|running| running.cli(&["status", "--check"]).0 == Some(0));
+    let healthy = || all.iter().all(|running| running.check_health_and_tunnels().is_ok());
     assert!(within(EVENTUALLY, healthy), "{:?}", all[0].cli(&["status", "--check"]));
 
     // The tunnels between the other nodes carry nothing but keepalives.

@@ -175,6 +175,17 @@ impl RunningNode {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         (output.status.code(), text(&output.stdout), text(&output.stderr))
     }
+
+    /// Runs the health check, and returns its output as an error if it fails or names a missing tunnel. The exit code
+    /// alone does not show the latter, since a broken peer is only a warning.
+    pub fn check_health_and_tunnels(&self) -> Result<(), String> {
+        let (code, out, err) = self.cli(&["status", "--check"]);
+        let lacks_tunnel = out.contains("no path to ") || out.contains("no tunnel to ");
+        if code != Some(0) || lacks_tunnel {
+            return Err(format!("{code:?}: {out}{err}"));
+        }
+        Ok(())
+    }
 }
 
 /// Writes `node.yaml`, and runs `node-agent init`.
