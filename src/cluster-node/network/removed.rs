@@ -16,9 +16,12 @@ pub fn names(paths: &Paths) -> BTreeSet<String> {
     }
 
     let Ok(Some(document)) = Document::read(paths) else { return BTreeSet::new() };
-    let peers = document.peers.iter().filter(|peer| peer.verified).map(|peer| &peer.name);
-    for member in peers.chain(document.missing.iter().map(|member| &member.name)).chain([&document.own.name]) {
-        names.remove(member);
+    names.remove(&document.own.name);
+    for peer in document.peers.iter().filter(|peer| peer.verified) {
+        names.remove(&peer.name);
+    }
+    for member in &document.missing {
+        names.remove(&member.name);
     }
     names
 }

@@ -55,8 +55,11 @@ pub fn current_report(paths: &Paths, now: UnixTime) -> Result<Document, Failure>
 
     let has_interface = document.own.mode != Mode::word(None);
     let has_hidden_peers = document.overlap.as_ref().is_some_and(|overlap| !overlap.hides.is_empty());
-    if has_interface && !has_hidden_peers {
-        document.overlap = runtime.block_on(diversion(&document)).or(document.overlap.take());
+    if has_interface
+        && !has_hidden_peers
+        && let Some(overlap) = runtime.block_on(diversion(&document))
+    {
+        document.overlap = Some(overlap);
     }
     if let Some(overlap) = &document.overlap {
         let hidden = document.peers.iter_mut().filter(|peer| !peer.connected && overlap.hides.contains(&peer.name));

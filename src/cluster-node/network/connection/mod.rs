@@ -61,9 +61,12 @@ fn of_firewall(status: &firewall::Status) -> Vec<Finding> {
         None
     };
 
-    let mistake =
-        |mistake| Finding::from_message(Severity::Warning, Kind::Firewall, "mistake", format!("node.yaml, {mistake}"));
-    open.into_iter().chain(status.mistakes.iter().map(mistake)).collect()
+    let mut findings = Vec::from_iter(open);
+    for mistake in &status.mistakes {
+        let message = format!("node.yaml, {mistake}");
+        findings.push(Finding::from_message(Severity::Warning, Kind::Firewall, "mistake", message));
+    }
+    findings
 }
 
 fn connection(document: &Document, is_bootstrap: bool) -> Connection {
@@ -89,13 +92,20 @@ fn connection(document: &Document, is_bootstrap: bool) -> Connection {
 pub fn summary(document: &Document, uptime: Time) -> String {
     let Own { address, interface, .. } = &document.own;
     let Connection { alive, connected, .. } = connection(document, false);
-    let parts = [
-        Some(format!("{address} on {interface}, {connected} of {} peers connected", alive.len())),
-        document.searched(uptime).map(|duration| format!("searching for other nodes for {duration}")),
-        document.firewall.as_ref().filter(|status| status.mesh == firewall::Mesh::Open).map(firewall::Status::text),
-        document.kubernetes.as_ref().map(|condition| format!("in Kubernetes it is {}", condition.text())),
-    ];
-    parts.into_iter().flatten().collect::<Vec<_>>().join("; ")
+
+    let mut parts = vec![format!("{address} on {interface}, {connected} of {} peers connected", alive.len())];
+    if let Some(duration) = document.searched(uptime) {
+        parts.push(format!("searching for other nodes for {duration}"));
+    }
+    if let Some(status) = &document.firewall
+        && status.mesh == firewall::Mesh::Open
+    {
+        parts.push(status.text());
+    }
+    if let Some(condition) = &document.kubernetes {
+        parts.push(format!("in Kubernetes it is {}", condition.text()));
+    }
+    parts.join("; ")
 }
 
 /// The explanatory lines of the status, each with its label.

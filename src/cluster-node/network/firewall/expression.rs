@@ -76,14 +76,6 @@ pub fn of(rule: &Rule) -> Vec<Expressions> {
 }
 
 fn condition(condition: &Match) -> Vec<Expressions> {
-    let if_ipv4 = |more: [Expressions; 2]| [family(libc::NFPROTO_IPV4), more].concat();
-    let has_address_type = |kind: u8| {
-        if_ipv4([
-            fib(NFTA_FIB_F_DADDR | NFTA_FIB_F_IIF, NFT_FIB_RESULT_ADDRTYPE),
-            equals(&u32::from(kind).to_ne_bytes()),
-        ])
-    };
-
     match condition {
         Match::From(interface) => vec![meta(MetaKey::Iifname), is_interface(interface)],
         Match::To(interface) => vec![meta(MetaKey::Oifname), is_interface(interface)],
@@ -116,6 +108,17 @@ fn condition(condition: &Match) -> Vec<Expressions> {
             equals(&address.octets()),
         ],
     }
+}
+
+/// Tests that the packet is of IPv4, and then the condition `more`.
+fn if_ipv4(more: [Expressions; 2]) -> Vec<Expressions> {
+    [family(libc::NFPROTO_IPV4), more].concat()
+}
+
+/// Tests the type of the IPv4 destination, such as `RTN_LOCAL`, on the interface at which the packet has arrived.
+fn has_address_type(kind: u8) -> Vec<Expressions> {
+    let load_type = fib(NFTA_FIB_F_DADDR | NFTA_FIB_F_IIF, NFT_FIB_RESULT_ADDRTYPE);
+    if_ipv4([load_type, equals(&u32::from(kind).to_ne_bytes())])
 }
 
 const fn protocol_number(protocol: Protocol) -> u8 {

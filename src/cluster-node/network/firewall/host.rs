@@ -35,6 +35,9 @@ pub fn service_network(config: &Config, mesh: Subnet) -> Option<Subnet> {
 /// The networks whose traffic must stay in the tunnels: the mesh, and those of pods and services if k3s is enabled.
 pub fn cluster_networks(config: &Config) -> Vec<(std::net::IpAddr, u8)> {
     let mesh = config.networking.subnet;
-    let ranges = if config.is_k3s_enabled() { ranges(config, mesh) } else { Vec::new() };
-    [mesh].into_iter().chain(ranges).map(|subnet| (subnet.network().into(), subnet.length())).collect()
+    let mut networks = vec![mesh];
+    if config.is_k3s_enabled() {
+        networks.extend(ranges(config, mesh));
+    }
+    networks.into_iter().map(|subnet| (subnet.network().into(), subnet.length())).collect()
 }

@@ -311,15 +311,15 @@ fn contents(table: &str, chains: &[Chain]) -> Vec<NfTablesMessage> {
     let mut requests = Vec::new();
     for chain in chains {
         requests.push(new_chain(table, chain.name));
-        requests.extend(chain.rules.iter().map(|rule| {
+        for rule in &chain.rules {
             let expressions = expression::of(rule).into_iter().map(Into::into).collect();
             let attributes = vec![
                 RuleAttribute::Table(table.to_owned()),
                 RuleAttribute::Chain(chain_name(chain.name).to_owned()),
                 RuleAttribute::Expressions(expressions),
             ];
-            NfTablesMessage::NewRule(RuleMessage { attributes })
-        }));
+            requests.push(NfTablesMessage::NewRule(RuleMessage { attributes }));
+        }
     }
     requests
 }

@@ -110,10 +110,17 @@ pub(crate) fn configured(paths: &Paths) -> Option<Section> {
 
 /// The section of `file`; `None` if the file is empty.
 pub(crate) fn section(file: &NodeYaml) -> Option<Section> {
+    if file.is_empty {
+        return None;
+    }
+
     let mistakes = file.mistakes_in(Part::Firewall).iter().map(ToString::to_string).collect();
-    (!file.is_empty).then_some(Section { firewall: file.firewall.clone(), mistakes, is_partial: file.is_partial })
+    Some(Section { firewall: file.firewall.clone(), mistakes, is_partial: file.is_partial })
 }
 
+/// Deletes the tables of both families, even if the first deletion fails.
 pub(crate) fn delete(nftables: &Nftables) -> io::Result<()> {
-    nftables.delete(Family::Inet).and(nftables.delete(Family::ARP))
+    let inet = nftables.delete(Family::Inet);
+    let arp = nftables.delete(Family::ARP);
+    inet.and(arp)
 }

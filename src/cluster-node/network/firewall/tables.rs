@@ -1,6 +1,7 @@
 //! Loads and removes all tables, for `node-agent wg0`.
 
 use std::fs::File;
+use std::io;
 
 use super::host::host;
 use super::nftables::Nftables;
@@ -18,7 +19,7 @@ pub fn load(paths: &Paths, node: &Node, file: &NodeYaml) {
     let host =
         Host { host_networks: wg::holdings(&node.config.networking.interface).unwrap_or_default(), ..host(node) };
     let plan = Plan::new(&section(file).unwrap_or_default(), &host);
-    let outcome = match Nftables::open().and_then(|nftables| nftables.probe().map(|()| nftables)) {
+    let outcome = match open_usable() {
         Ok(nftables) => {
             reserved::load(paths, &nftables, &host);
             plan.apply(&nftables)
@@ -30,11 +31,19 @@ pub fn load(paths: &Paths, node: &Node, file: &NodeYaml) {
     outcome.status.record(paths);
 }
 
+/// Opens the socket, and checks that this process can use nftables.
+fn open_usable() -> io::Result<Nftables> {
+    let nftables = Nftables::open()?;
+    nftables.probe()?;
+    Ok(nftables)
+}
+
 /// Takes the lock that keeps the agent from loading the tables during [`remove`]. If locking fails, the caller goes on
 /// without the lock: at worst the tables then outlive the interface.
 pub(super) fn lock(paths: &Paths) -> Option<File> {
     let file = lock::open_private(&paths.firewall_json().with_extension("lock")).ok()?;
-    lock::wait_for(&file).is_ok().then_some(file)
+    lock::wait_for(&file).ok()?;
+    Some(file)
 }
 
 /// Deletes the tables and the status. The interface must be gone, or the agent restores them.

@@ -116,18 +116,23 @@ impl Task {
         let paths = self.paths.clone();
         let host = self.host.clone();
         // A commit may wait for the kernel to load modules, which must not delay the peers.
-        let (mut outcome, should_retry_reserved, plan) = spawn_blocking(move || {
-            let outcome = plan.apply(&socket);
+        let (outcome, plan) = spawn_blocking(move || {
+            let mut outcome = plan.apply(&socket);
             let should_retry_reserved = reserved::load(&paths, &socket, &host);
-            (outcome, should_retry_reserved, plan)
+            outcome.retry |= should_retry_reserved;
+            (outcome, plan)
         })
         .await?;
 
-        outcome.retry |= should_retry_reserved;
         outcome.status.record(&self.paths);
         drop(lock);
-        sleep(if outcome.retry { RETRY_DELAY } else { RELOAD_DELAY }).await;
-        Ok((!outcome.retry).then_some(plan))
+
+        if outcome.retry {
+            sleep(RETRY_DELAY).await;
+            return Ok(None);
+        }
+        sleep(RELOAD_DELAY).await;
+        Ok(Some(plan))
     }
 }
 

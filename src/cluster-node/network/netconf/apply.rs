@@ -69,13 +69,16 @@ pub fn read_settings(paths: &Paths, should_log: bool) -> (Settings, Vec<(std::ne
         }
         Err(failure) => Err(failure.clone()),
     };
-    let settings = found.unwrap_or_else(|failure| {
-        if should_log {
-            error!("{failure}");
-            warn!("the links get their addresses by DHCP until then");
+    let settings = match found {
+        Ok(settings) => settings,
+        Err(failure) => {
+            if should_log {
+                error!("{failure}");
+                warn!("the links get their addresses by DHCP until then");
+            }
+            Settings::default()
         }
-        Settings::default()
-    });
+    };
 
     let loaded = file.and_then(|file| config_file::effective(paths, file)).map(|(file, _)| file.config);
     let should_warn = should_log && settings != Settings::default();
@@ -228,7 +231,8 @@ async fn perform(links: &Links, state: &mut NetworkState, name: &str, step: &Ste
         Step::Set(Item::Address((address, prefix))) => {
             let wanted = AssignedAddress { index: link.index, address: *address, prefix: *prefix };
             if !links.every_address().await?.contains(&wanted) {
-                return links.add_address(link.index, *address, *prefix).await.map(|()| true);
+                links.add_address(link.index, *address, *prefix).await?;
+                return Ok(true);
             }
         }
         Step::Remove(Item::Address((address, prefix))) => {

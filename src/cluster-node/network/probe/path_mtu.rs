@@ -151,7 +151,10 @@ async fn update(document: &Document, schedule: &mut Schedule, known: &mut Option
     if had_limits || !limits.is_empty() {
         links.set_mtu_routes(link.index, &routes(document, limits)).await?;
     }
-    failure.map_or(Ok(()), Err)
+    match failure {
+        Some(error) => Err(error),
+        None => Ok(()),
+    }
 }
 
 /// The path to each connected peer, and the bytes sent on it. A forwarded path has the endpoint and the counter of the
@@ -229,7 +232,8 @@ async fn connect(own: Option<Ipv4Addr>, peer: Ipv4Addr) -> io::Result<Option<Udp
     // While the interface is being recreated, another route may lead to the peer's address.
     let is_connected = socket.connect((peer, 0)).await.is_ok();
     let source = socket.local_addr()?.ip();
-    Ok((is_connected && own.is_none_or(|own| source == own)).then_some(socket))
+    let has_right_source = own.is_none_or(|own| source == own);
+    if is_connected && has_right_source { Ok(Some(socket)) } else { Ok(None) }
 }
 
 /// The MTU of the path to `peer`; `None` if the peer does not answer.
@@ -274,8 +278,9 @@ async fn await_answer(socket: &UdpSocket, size: usize, tokens: &[Token], limit: 
     let deadline = Instant::now() + limit;
     let mut buffer = vec![0; size];
     loop {
+        let Ok(received) = timeout_at(deadline, socket.recv(&mut buffer)).await else { return None };
         // `recv` fails once for each ICMP error that has arrived. That counts as an empty packet, and the wait goes on.
-        let length = timeout_at(deadline, socket.recv(&mut buffer)).await.ok()?.unwrap_or(0);
+        let length = received.unwrap_or(0);
         let token = buffer.get(..length).and_then(<[u8]>::last_chunk).filter(|token| tokens.contains(token));
         if token.is_some() || Instant::now() > deadline {
             return token.copied();

@@ -116,8 +116,9 @@ impl Document {
     /// Reads the last report; `None` if there is none.
     pub fn read(paths: &Paths) -> io::Result<Option<Document>> {
         // The report has an entry for each member, and may be larger than `files::read` accepts.
-        let text = files::read_shared(&paths.peers_json())?;
-        Ok(text.map(|text| serde_json::from_str(&String::from_utf8_lossy(&text))).transpose()?)
+        let Some(bytes) = files::read_shared(&paths.peers_json())? else { return Ok(None) };
+        let document = serde_json::from_str(&String::from_utf8_lossy(&bytes))?;
+        Ok(Some(document))
     }
 
     /// Creates the document from the membership and the decisions of the roster. `ula` is this node's IPv6 address.

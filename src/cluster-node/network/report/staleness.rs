@@ -35,8 +35,10 @@ impl Freshness {
         if self.is_agent_stopped {
             return Some("node-agent does not run; run 'initctl restart node-agent'".to_owned());
         }
-        if let Some(silence) = self.silent.map(|since| now.since(since)).filter(|it| *it >= MAX_GOSSIP_SILENCE) {
-            let silence = format_secs(silence.as_secs());
+        if let Some(since) = self.silent
+            && now.since(since) >= MAX_GOSSIP_SILENCE
+        {
+            let silence = format_secs(now.since(since).as_secs());
             return Some(format!("gossip has not answered for {silence}; run 'initctl restart gossip'"));
         }
 

@@ -93,7 +93,7 @@ async fn probe(
     for ProbeTarget { key, psk, endpoints } in targets {
         let mut ephemeral = Zeroizing::new([0; 32]);
         let mut sender_index = [0; 4];
-        if getrandom::fill(&mut *ephemeral).and_then(|()| getrandom::fill(&mut sender_index)).is_err() {
+        if getrandom::fill(&mut *ephemeral).is_err() || getrandom::fill(&mut sender_index).is_err() {
             return;
         }
 

@@ -83,10 +83,10 @@ fn switch_host(value: u8) -> io::Result<()> {
         names.filter(|name| name != "all").partition(|name| is_set(name, "forwarding"));
     let accepting_ra: Vec<&String> = hosts.iter().filter(|name| is_set(name, "accept_ra")).collect();
 
-    let switched = accepting_ra
-        .iter()
-        .try_for_each(|name| set(name, "accept_ra", 2))
-        .and_then(|()| set("all", "forwarding", value));
+    let mut switched = accepting_ra.iter().try_for_each(|name| set(name, "accept_ra", 2));
+    if switched.is_ok() {
+        switched = set("all", "forwarding", value);
+    }
 
     for name in &hosts {
         restore(name, "forwarding", 0);

@@ -41,8 +41,8 @@ struct Segment {
     headers: usize,
     payload: usize,
     sequence: u32,
-    /// The PSH flag: the data must be delivered at once. [`MergedPacket::close`] also sets it on the first segment, to
-    /// stop further merging.
+    /// The PSH flag: the data must be delivered at once. [`MergedPacket::stop_merging`] also sets it on the first
+    /// segment.
     pushes: bool,
 }
 
@@ -70,7 +70,7 @@ impl MergedPacket {
             // The kernel splits a merged packet into parts of equal size, of which only the last may be smaller or have
             // PSH. So this packet must be the last.
             if segment.pushes || self.first.is_some_and(|first| segment.payload < first.payload) {
-                self.close(segment.pushes);
+                self.stop_merging(segment.pushes);
             }
         }
         true
@@ -89,7 +89,7 @@ impl MergedPacket {
     }
 
     /// Accepts no further packets. Copies the PSH flag to the header if `pushes`.
-    fn close(&mut self, pushes: bool) {
+    fn stop_merging(&mut self, pushes: bool) {
         let Some(first) = &mut self.first else { return };
         first.pushes = true;
         if pushes && let Some(flags) = self.bytes.get_mut(VIRTIO_NET_HDR_LEN + first.ip + TCP_FLAGS_OFFSET) {
@@ -140,8 +140,9 @@ impl MergedPacket {
         }
 
         // Only the sum of the pseudo header: the kernel adds the rest of the packet.
-        let addresses = sum(packet.get(addresses).unwrap_or_default());
-        put(packet, first.ip + TCP_CHECKSUM_OFFSET, folded(addresses + u32::from(TCP) + tcp_bytes as u32));
+        let address_sum = sum(packet.get(addresses).unwrap_or_default());
+        let pseudo_header_sum = address_sum + u32::from(TCP) + tcp_bytes as u32;
+        put(packet, first.ip + TCP_CHECKSUM_OFFSET, folded(pseudo_header_sum));
 
         let description = VirtioNetHdr {
             flags: NEEDS_CHECKSUM,
@@ -357,7 +358,9 @@ mod tests {
 
             let buffer = &buffer[VIRTIO_NET_HDR_LEN..];
             let ip = if ipv6 { IPV6_HEADER_BYTES } else { IPV4_HEADER_BYTES };
-            assert!(ipv6 || folded(sum(&buffer[..IPV4_HEADER_BYTES])) == 0xffff);
+            if !ipv6 {
+                assert_eq!(folded(sum(&buffer[..IPV4_HEADER_BYTES])), 0xffff);
+            }
 
             // The field contains the sum of the pseudo header. Together with the rest of the packet this gives the
             // complete sum.

@@ -95,6 +95,7 @@ impl PacketSplitter {
         self.parts.extend((0..count).map(|_| SegmentBuffer(self.pool.zeroes(headers + size))));
         self.sizes.resize(count, 0);
         let ipv6 = packet.first()? >> 4 == 6;
-        gso_split(packet, header, &mut self.parts, &mut self.sizes, 0, ipv6).ok().map(drop)
+        gso_split(packet, header, &mut self.parts, &mut self.sizes, 0, ipv6).ok()?;
+        Some(())
     }
 }

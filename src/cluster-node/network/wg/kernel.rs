@@ -232,7 +232,7 @@ fn pieces(operation: &Operation) -> Vec<WireguardPeer> {
             WireguardPeerAttribute::Flags(WireguardPeerFlags::RemoveMe),
         ])],
         Operation::Add(PeerSpec { key, endpoint, allowed, keepalive, psk }) => {
-            let psk = Some(psk).filter(|psk| psk.is_some());
+            let psk = if psk.is_some() { Some(psk) } else { None };
             peer_entries(*key, WireguardPeerFlags::empty(), *endpoint, Some(*keepalive), Some(allowed), psk)
         }
         // Only for existing peers: one that was removed in the meantime must not come back without addresses.
@@ -261,13 +261,13 @@ fn peer_entries(
     let mut networks = allowed.map(Vec::as_slice).unwrap_or_default().chunks(MAX_NETWORKS_PER_MESSAGE);
     first.extend(networks.next().map(|chunk| WireguardPeerAttribute::AllowedIps(allowed_ips(chunk))));
     let mut peers = vec![WireguardPeer(first)];
-    peers.extend(networks.map(|chunk| {
-        WireguardPeer(vec![
+    for chunk in networks {
+        peers.push(WireguardPeer(vec![
             WireguardPeerAttribute::PublicKey(key.0),
             WireguardPeerAttribute::Flags(WireguardPeerFlags::UpdateOnly),
             WireguardPeerAttribute::AllowedIps(allowed_ips(chunk)),
-        ])
-    }));
+        ]));
+    }
     peers
 }
 
@@ -299,7 +299,7 @@ fn consistent_dump(answers: Vec<NetlinkMessage<GenlMessage<WireguardMessage>>>) 
             _ => {}
         }
     }
-    Ok((!changed).then(|| merge_dump(pieces)))
+    if changed { Ok(None) } else { Ok(Some(merge_dump(pieces))) }
 }
 
 /// The state of the device from all messages of a dump. In a long dump a peer may be split: only its first part has all

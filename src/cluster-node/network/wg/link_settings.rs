@@ -73,7 +73,8 @@ impl Settings {
     }
 
     pub(super) fn public_key(&self) -> WgKey {
-        WgKey(x25519_dalek::PublicKey::from(&x25519_dalek::StaticSecret::from(*self.clamped())).to_bytes())
+        let secret = x25519_dalek::StaticSecret::from(*self.clamped());
+        WgKey(x25519_dalek::PublicKey::from(&secret).to_bytes())
     }
 
     /// The alias that marks the interface as this node's.
@@ -105,10 +106,14 @@ fn underlay_link(node: &Node) -> Option<String> {
     let addresses = underlay::addresses();
     let interface_with =
         |own: IpAddr| addresses.iter().find(|(_, address)| *address == own).map(|(name, _)| name.clone());
-    let route_source = || underlay::announced(&[], &node.config.networking.interface, node.subnet);
-    host_address::reachable(&node.config, node.subnet)
-        .and_then(interface_with)
-        .or_else(|| interface_with(route_source()?))
+
+    if let Some(announced) = host_address::reachable(&node.config, node.subnet)
+        && let Some(name) = interface_with(announced)
+    {
+        return Some(name);
+    }
+    let route_source = underlay::announced(&[], &node.config.networking.interface, node.subnet)?;
+    interface_with(route_source)
 }
 
 #[cfg(test)]

@@ -168,9 +168,13 @@ async fn configure_link(settings: &Settings, links: &Links) -> Result<Configured
         }
     }
 
-    let ula = if lacks_ipv6.is_none() { settings.ula } else { None };
-    for (source, length) in [(Some(IpAddr::V4(*address)), *prefix), (ula.map(IpAddr::V6), ula::PREFIX_LENGTH)] {
-        let Some(source) = source else { continue };
+    let mut own_addresses = vec![(IpAddr::V4(*address), *prefix)];
+    if lacks_ipv6.is_none()
+        && let Some(ula) = settings.ula
+    {
+        own_addresses.push((IpAddr::V6(ula), ula::PREFIX_LENGTH));
+    }
+    for (source, length) in own_addresses {
         if links.restore_route(index, source, length).await.map_err(refused_at("setting the route of the mesh"))? {
             changed.push("its route");
         }

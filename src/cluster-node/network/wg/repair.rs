@@ -17,20 +17,32 @@ pub async fn repair(
     let name = &settings.interface;
     let links = Links::open().map_err(|cause| Error::refused("opening a netlink socket", cause))?;
     let link = links.find(name).await.map_err(|cause| Error::refused("reading the link", cause))?;
-    let link =
-        link.filter(|link| link.alias != Some(settings.removal_mark())).ok_or_else(|| Error::Absent(name.clone()))?;
+    let link = match link {
+        Some(link) if link.alias != Some(settings.removal_mark()) => link,
+        _ => return Err(Error::Absent(name.clone())),
+    };
     if !settings.marked(&link) {
         owned(name, observed, own)?;
     }
 
-    // Each is `Some` only if the device has another value. A configured port of 0 accepts any port.
-    let key = (observed.public_key != Some(own)).then(|| settings.clamped());
-    let port = (settings.port != 0 && observed.port != settings.port).then_some(settings.port);
     let mut changed = Vec::new();
+    let mut key = None;
+    if observed.public_key != Some(own) {
+        key = Some(settings.clamped());
+        changed.push("its private key");
+    }
+
+    let mut port = None;
+    // A configured port of 0 accepts any port.
+    if settings.port != 0 && observed.port != settings.port {
+        port = Some(settings.port);
+        changed.push("its port");
+    }
+
     if key.is_some() || port.is_some() {
         device.configure(key.as_ref(), port).await?;
-        changed.extend(key.map(|_| "its private key"));
-        changed.extend(port.map(|_| "its port"));
+        // Wipes this copy of the private key.
+        drop(key);
     }
 
     changed.extend(configure_link(settings, &links).await?.changed);

@@ -216,7 +216,10 @@ impl ReceiveBuffers {
             }
 
             // A message without a GRO segment size is one packet. `chunks` needs a size of at least 1.
-            let size = size.filter(|size| *size > 0).unwrap_or(bytes.len()).max(1);
+            let size = match size {
+                Some(size) if size > 0 => size,
+                _ => bytes.len().max(1),
+            };
             packets.extend(bytes.chunks(size).map(|packet| (pool.copy(packet), from)));
         }
         Ok(())

@@ -24,10 +24,17 @@ const MAX_INITIATIONS: usize = 1024;
 #[derive(Default)]
 pub(super) struct Sources {
     peers: ReplySources,
-    /// For each recent initiation: the sender's address, the sender's index, and the local address at which it arrived.
-    initiations: VecDeque<(SocketAddr, u32, IpAddr)>,
+    initiations: VecDeque<Initiation>,
     /// The indices of this device, and when each was sent.
     indices: BTreeMap<u32, Instant>,
+}
+
+/// A handshake initiation that was received.
+struct Initiation {
+    from: SocketAddr,
+    sender_index: u32,
+    /// The local address at which it arrived.
+    destination: IpAddr,
 }
 
 impl Sources {
@@ -38,7 +45,7 @@ impl Sources {
                 if self.initiations.len() >= MAX_INITIATIONS {
                     self.initiations.pop_front();
                 }
-                self.initiations.push_back((from, sender, destination));
+                self.initiations.push_back(Initiation { from, sender_index: sender, destination });
             }
             Some([RESPONSE, _, receiver] | [DATA, receiver, _]) if self.indices.contains_key(&receiver) => {
                 self.peers.note(from, destination, now);
@@ -75,10 +82,8 @@ impl Sources {
     /// The local address at which the initiation with this sender and index has arrived. A probe arrives at several
     /// addresses, and the library accepts the first copy.
     fn destination_of(&self, from: SocketAddr, index: u32) -> Option<IpAddr> {
-        self.initiations
-            .iter()
-            .find(|(sender, sender_index, _)| (*sender_index, *sender) == (index, from))
-            .map(|(.., destination)| *destination)
+        let initiation = self.initiations.iter().find(|it| it.sender_index == index && it.from == from)?;
+        Some(initiation.destination)
     }
 }
 

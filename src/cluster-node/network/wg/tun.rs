@@ -104,8 +104,11 @@ impl IpSend for Writer {
         let written = self.shared.write(&mut merged).await;
         merged.add(&packet);
         self.shared.pending.notify_one();
-        // A packet that the kernel refuses is dropped, as on any link.
-        written.or_else(|error| if is_gone(&error) { Err(error) } else { Ok(()) })
+        match written {
+            Err(error) if is_gone(&error) => Err(error),
+            // A packet that the kernel refuses is dropped, as on any link.
+            Ok(()) | Err(_) => Ok(()),
+        }
     }
 }
 

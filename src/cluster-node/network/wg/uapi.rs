@@ -128,7 +128,8 @@ fn append_operation(text: &mut String, operation: &Operation) {
             return;
         }
         Operation::Add(spec) => {
-            (spec.endpoint, Some(&spec.allowed), Some(spec.keepalive), Some(&spec.psk).filter(|psk| psk.is_some()))
+            let psk = if spec.psk.is_some() { Some(&spec.psk) } else { None };
+            (spec.endpoint, Some(&spec.allowed), Some(spec.keepalive), psk)
         }
         Operation::Update { endpoint, allowed, keepalive, psk, .. } => {
             line("update_only", &true);
@@ -203,7 +204,10 @@ fn read(peer: &mut ObservedPeer, name: &str, value: &str) -> io::Result<()> {
         "preshared_key" => peer.psk = Psk::new(unhex(value).ok_or_else(|| invalid_value(name))?),
         "persistent_keepalive_interval" => peer.keepalive = parse_value(name, value)?,
         "last_handshake_time_sec" => {
-            peer.handshake = Some(parse_value(name, value)?).filter(|seconds| *seconds > 0).map(UnixTime::from_secs);
+            peer.handshake = match parse_value::<u64>(name, value)? {
+                0 => None,
+                seconds => Some(UnixTime::from_secs(seconds)),
+            };
         }
         "rx_bytes" => peer.rx = parse_value(name, value)?,
         "tx_bytes" => peer.tx = parse_value(name, value)?,

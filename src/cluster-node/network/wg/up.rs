@@ -40,17 +40,19 @@ pub fn down_former(settings: &Settings, interface: &str, node_id: &str) -> bool 
 
 /// Runs `task` with a connection to netlink, and turns its error into the message for `verb`.
 fn run(verb: &str, settings: &Settings, task: impl AsyncFnOnce(&Links) -> Result<(), Error>) -> Result<(), Failure> {
-    let done = Builder::new_current_thread().enable_all().build().and_then(|runtime| {
-        runtime.block_on(async {
-            let links = Links::open()?;
-            Ok(task(&links).await)
-        })
-    });
-    let done = done.unwrap_or_else(|cause| Err(Error::refused("opening a netlink socket", cause)));
-    done.map_err(|error| {
+    with_links(task).map_err(|error| {
         let next = if matches!(error, Error::Refused(..)) { "; run the same command again to continue" } else { "" };
         let text = format!("unable to {verb} {}: {error}{next}", settings.interface);
         Failure { code: error.exit_code(), text }
+    })
+}
+
+fn with_links(task: impl AsyncFnOnce(&Links) -> Result<(), Error>) -> Result<(), Error> {
+    let refused = |cause: io::Error| Error::refused("opening a netlink socket", cause);
+    let runtime = Builder::new_current_thread().enable_all().build().map_err(refused)?;
+    runtime.block_on(async {
+        let links = Links::open().map_err(refused)?;
+        task(&links).await
     })
 }
 
@@ -110,8 +112,11 @@ async fn in_kernel(settings: &Settings, links: &Links) -> Result<(), Error> {
 async fn set_up(settings: &Settings, links: &Links) -> Result<(), Error> {
     let kernel = kernel(settings).await?;
     let observed = kernel.dump().await.map_err(|cause| Error::refused("reading the device", cause))?;
-    let key = (observed.public_key != Some(settings.public_key())).then(|| settings.clamped());
-    let port = (observed.port != settings.port && settings.port != 0).then_some(settings.port);
+
+    let has_key = observed.public_key == Some(settings.public_key());
+    let has_port = observed.port == settings.port || settings.port == 0;
+    let key = if has_key { None } else { Some(settings.clamped()) };
+    let port = if has_port { None } else { Some(settings.port) };
     if key.is_some() || port.is_some() {
         kernel.configure(key.as_ref(), port).map_err(|cause| match cause.raw_os_error() {
             Some(libc::EADDRINUSE) => Error::PortTaken(settings.port),

@@ -61,18 +61,20 @@ pub fn possible() -> io::Result<()> {
     match open() {
         Err(cause) if cause.kind() == io::ErrorKind::NotFound => {
             // If the device node cannot be created, the error of the first `open` is returned: it says more.
-            let made = DirBuilder::new().recursive(true).mode(0o755).create("/dev/net").and_then(|()| {
-                let mode = Mode::from_bits_truncate(0o600);
-                // The TUN device has the major number 10 and the minor number 200.
-                mknod(TUN_PATH, SFlag::S_IFCHR, mode, makedev(10, 200)).map_err(io::Error::from)
-            });
-            match made {
+            match create_tun_node() {
                 Ok(()) => open().map(drop),
                 Err(_) => Err(cause),
             }
         }
         opened => opened.map(drop),
     }
+}
+
+fn create_tun_node() -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o755).create("/dev/net")?;
+    // The TUN device has the major number 10 and the minor number 200.
+    mknod(TUN_PATH, SFlag::S_IFCHR, Mode::from_bits_truncate(0o600), makedev(10, 200))?;
+    Ok(())
 }
 
 /// Creates the device, and serves it until TERM or INT, or until the interface is taken down. Then the interface and
@@ -118,7 +120,9 @@ pub async fn serve(settings: &Settings, is_requested: bool, links: &Links) -> Re
 
         notify::ready("USERSPACE WireGuard");
         let served_link = ServedLink { settings, links, index, changes, mtu };
-        served_link.set_mtu(links.find(&settings.interface).await.ok().flatten().and_then(|link| link.mtu));
+        if let Ok(Some(link)) = links.find(&settings.interface).await {
+            served_link.set_mtu(link.mtu);
+        }
         event_loop(device, client, &listener, &mut stop_signals, served_link).await
     }
     .await;
