@@ -110,8 +110,11 @@ impl Results {
             let present = findings();
             let new = present.errors().filter(counts).filter(|error| !known.contains(&id(error)));
             // An error of the system goes first. Otherwise an error that `excuse_mistakes` later removes could hide it.
-            let first = new.min_by_key(|error| Origin::of(error));
-            self.0.insert(check.clone(), first.cloned().map_or(Ok(()), Err));
+            let result = match new.min_by_key(|error| Origin::of(error)) {
+                Some(first) => Err(first.clone()),
+                None => Ok(()),
+            };
+            self.0.insert(check.clone(), result);
         }
     }
 

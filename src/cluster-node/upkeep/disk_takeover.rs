@@ -19,8 +19,13 @@ use config::disks::{WantedDisk, WantedDisks};
 
 /// How an entry names its disk, such as `serial A, label b`.
 pub fn name(wanted: &WantedDisk) -> String {
-    let parts = [("serial", &wanted.serial), ("label", &wanted.label)];
-    let parts: Vec<_> = parts.iter().filter_map(|(key, value)| Some(format!("{key} {}", value.as_ref()?))).collect();
+    let mut parts = Vec::new();
+    if let Some(serial) = &wanted.serial {
+        parts.push(format!("serial {serial}"));
+    }
+    if let Some(label) = &wanted.label {
+        parts.push(format!("label {label}"));
+    }
     parts.join(", ")
 }
 
@@ -60,7 +65,10 @@ impl Takeovers {
 
     /// The stage of an entry of node.yaml.
     pub fn stage(&self, point: &str, disk: &WantedDisk) -> Stage {
-        self.0.get(point).filter(|(known, _)| *known == name(disk)).map_or(Stage::Unknown, |(_, stage)| *stage)
+        match self.0.get(point) {
+            Some((known, stage)) if *known == name(disk) => *stage,
+            _ => Stage::Unknown,
+        }
     }
 
     pub fn set(&mut self, point: &str, disk: &WantedDisk, stage: Stage) {

@@ -320,7 +320,8 @@ pub fn release<M: Members>(members: &mut M, reason: Reason) {
 /// Drops `reason`. If that was this node's last reason, sends a release to the members that `granted` returns.
 fn give_back<M: Members>(members: &mut M, reason: Reason, granted: impl FnOnce(&mut M) -> Vec<String>) {
     let was_last = members.with_register(|register, now| {
-        register.wanted.remove(&reason).is_some() && register.reasons(now).next().is_none()
+        let had_reason = register.wanted.remove(&reason).is_some();
+        had_reason && register.reasons(now).next().is_none()
     });
     if was_last {
         let request = Request::Release(members.own());
@@ -397,8 +398,10 @@ mod tests {
                 other => self.rival = other.map(|(rival, left)| (rival, left - 1)),
             }
             let register = self.registers.entry(member.to_owned()).or_default();
-            (self.off != Some(member))
-                .then(|| Answer { failed: self.failed, ..register.handle(member, self.now, request) })
+            if self.off == Some(member) {
+                return None;
+            }
+            Some(Answer { failed: self.failed, ..register.handle(member, self.now, request) })
         }
 
         fn quorum(&mut self, _: &[String]) -> Quorum {

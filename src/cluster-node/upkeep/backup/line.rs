@@ -247,9 +247,11 @@ impl<'a> Line<'a> {
     /// that follow it in the line are cut off, even if a wrong clock has given them an earlier time.
     #[must_use]
     pub fn until(&self, Moment { until, now }: Moment) -> Line<'a> {
-        // The time is a limit only if it is in the past, or if some snapshot is dated after it.
-        let is_a_limit = |until: &UnixTime| *until < now || self.snapshots.iter().any(|it| it.time > *until);
-        let Some(until) = until.filter(is_a_limit) else { return self.clone() };
+        let Some(until) = until else { return self.clone() };
+        let is_a_limit = until < now || self.snapshots.iter().any(|it| it.time > until);
+        if !is_a_limit {
+            return self.clone();
+        }
 
         let early = self.snapshots.iter().enumerate().filter(|(_, it)| it.time <= until);
         let latest_early = early.max_by_key(|(_, it)| it.time);
@@ -276,8 +278,10 @@ impl<'a> Line<'a> {
 
     /// The last snapshot that has all files, or else the last partial one.
     pub fn best_copy(&self) -> Option<&'a Snapshot> {
-        let partial = || self.unrecorded.iter().chain(&self.snapshots).rfind(|it| it.kind == Kind::Partial);
-        self.snapshots.iter().rfind(|it| it.kind.has_data()).or_else(partial).copied()
+        if let Some(whole) = self.snapshots.iter().rfind(|it| it.kind.has_data()) {
+            return Some(*whole);
+        }
+        self.unrecorded.iter().chain(&self.snapshots).rfind(|it| it.kind == Kind::Partial).copied()
     }
 
     /// The last snapshot with data of each source.

@@ -105,7 +105,10 @@ impl<'a> Backups<'a> {
 
     /// The snapshot that is taken among the `copies` of one source.
     fn best(&self, copies: &Line<'a>, source: &str) -> Option<&'a Snapshot> {
-        self.named.filter(|named| named.source == source).or_else(|| copies.best_copy())
+        match self.named {
+            Some(named) if named.source == source => Some(named),
+            _ => copies.best_copy(),
+        }
     }
 
     /// The backups of the only line that the owner can mean.
@@ -348,8 +351,14 @@ impl Intent {
     /// The predecessor to name in the records of the successor `own_id`; `None` once its records name it.
     pub fn predecessor(&self, all: &[Snapshot], own_id: &str) -> Option<Predecessor> {
         // A successor of 0.3.0 has written under the id of its predecessor, until its first record.
-        let position = self.position.or_else(|| line::ends(all).remove(&self.series))?;
-        (self.series != own_id).then(|| Predecessor { node_id: self.series.clone(), position })
+        let position = match self.position {
+            Some(position) => position,
+            None => line::ends(all).remove(&self.series)?,
+        };
+        if self.series == own_id {
+            return None;
+        }
+        Some(Predecessor { node_id: self.series.clone(), position })
     }
 
     /// Records that `restore --volume` has brought a source that was missing.
@@ -376,7 +385,11 @@ impl Intent {
         if living.iter().any(|node| node.name.eq_ignore_ascii_case(&self.name)) {
             return Some(format!("{} is alive; switch it off, or name the node that is lost", self.name));
         }
-        let server = living.iter().find(|node| node.is_server && self.is_new_cluster)?;
+        if !self.is_new_cluster {
+            return None;
+        }
+
+        let server = living.iter().find(|node| node.is_server)?;
         Some(format!(
             "the server {} is alive, and --new-cluster would replace its Kubernetes; run 'node-agent restore {}' \
              without that option",

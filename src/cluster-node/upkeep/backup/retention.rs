@@ -114,7 +114,12 @@ fn retained<'a>(newest_first: &[&'a Snapshot], retention: Retention, now: UnixTi
     kept.extend(newest_first.first());
     for (count, period) in periods(retention) {
         let mut seen = BTreeSet::new();
-        kept.extend(newest_first.iter().filter(|it| seen.insert(period(day_number(it.time)))).take(count));
+        for &snapshot in newest_first {
+            let is_last_of_period = seen.insert(period(day_number(snapshot.time)));
+            if is_last_of_period && seen.len() <= count {
+                kept.push(snapshot);
+            }
+        }
     }
     kept
 }

@@ -44,6 +44,14 @@ impl Timetable {
     fn next(&self, after: UnixTime) -> Option<UnixTime> {
         self.zone.next(&self.schedule, after)
     }
+
+    /// The time after which a backup that was made at `last` counts as old.
+    fn old_after(&self, last: UnixTime) -> UnixTime {
+        match self.next(last) {
+            Some(due) => (due + DAY).max(last + MAX_AGE),
+            None => last + MAX_AGE,
+        }
+    }
 }
 
 /// The content of `backup.json`.
@@ -250,14 +258,17 @@ impl State {
     pub fn due(&self, timetable: &Timetable, now: UnixTime) -> Option<UnixTime> {
         // A run that lies in the future was made under a wrong clock, and must not delay the next ones.
         let Some(began) = self.began.filter(|began| *began <= now) else { return Some(now) };
-        let retry = match self.attempts {
-            0 => None,
-            attempts => {
-                let doublings = (attempts - 1).min(MAX_DOUBLINGS);
-                Some(began + RETRY_DELAY.saturating_mul(1 << doublings))
-            }
-        };
-        timetable.next(began).into_iter().chain(retry).min()
+        let scheduled = timetable.next(began);
+        if self.attempts == 0 {
+            return scheduled;
+        }
+
+        let doublings = (self.attempts - 1).min(MAX_DOUBLINGS);
+        let retry = began + RETRY_DELAY.saturating_mul(1 << doublings);
+        match scheduled {
+            Some(scheduled) => Some(scheduled.min(retry)),
+            None => Some(retry),
+        }
     }
 
     pub fn begin(&mut self, now: UnixTime) {
@@ -312,12 +323,15 @@ impl State {
         let is_dated_later =
             |id: &str| last_record.is_some_and(|last| all.iter().any(|it| it.node_id == id && it.time >= last));
 
-        let has_written = |(id, end): &(String, Position)| match known.get(id) {
-            Some(known_end) => known_end < end && (has_last_run || is_dated_later(id)),
-            None => is_dated_later(id),
-        };
-        if let Some((node_id, _)) = ends.into_iter().find(has_written) {
-            self.rival = Some(Rival { node_id, seen: now });
+        for (node_id, end) in ends {
+            let has_written = match known.get(&node_id) {
+                Some(known_end) => *known_end < end && (has_last_run || is_dated_later(&node_id)),
+                None => is_dated_later(&node_id),
+            };
+            if has_written {
+                self.rival = Some(Rival { node_id, seen: now });
+                return;
+            }
         }
     }
 
@@ -348,11 +362,9 @@ impl State {
             all.push(warning("run", format!("the last backup has failed: {cause}"), remedy));
         }
 
-        let deadline = |last: UnixTime| match timetable.next(last) {
-            Some(due) => (due + DAY).max(last + MAX_AGE),
-            None => last + MAX_AGE,
-        };
-        if let Some(last) = self.succeeded.filter(|last| now > deadline(*last)) {
+        if let Some(last) = self.succeeded
+            && now > timetable.old_after(last)
+        {
             let text = format!("the last successful backup is {} old", format_secs(now.since(last).as_secs()));
             all.push(warning("age", text, "see 'node-agent backup status'"));
         }

@@ -90,8 +90,12 @@ pub fn node_yaml(files: &Files, name: &str, is_invited: bool, is_new_cluster: bo
         }
 
         // The disks of both files. For the same mount point, the present file wins.
-        let disks = [&own_values, &present].into_iter().filter_map(|file| get(file, "disks")?.as_object()).flatten();
-        let disks = Map::from_iter(disks.map(|(point, disk)| (point.clone(), disk.clone())));
+        let mut disks = Map::new();
+        for source in [&own_values, &present] {
+            if let Some(Value::Object(listed)) = get(source, "disks") {
+                disks.extend(listed.clone());
+            }
+        }
         if !disks.is_empty() {
             set(file, "disks", disks.into());
         }
@@ -141,7 +145,8 @@ fn saved_invitation(manifest: &Manifest) -> base::Result<Vec<u8>> {
 }
 
 fn sections(content: &[u8]) -> base::Result<Map<String, Value>> {
-    Ok(tree::parse(content).map_err(|mistakes| joined(&mistakes))?.as_object().cloned().unwrap_or_default())
+    let file = tree::parse(content).map_err(|mistakes| joined(&mistakes))?;
+    Ok(file.as_object().cloned().unwrap_or_default())
 }
 
 #[cfg(test)]

@@ -6,10 +6,10 @@ use super::line::{self, Doubt, Line, Moment};
 
 /// `NAMESPACE/CLAIM` for the directory of a volume. Kubernetes allows no underscore in either name.
 pub fn claim(path: &str) -> Option<String> {
-    let mut parts = path.rsplit('/').next()?.strip_prefix("pvc-")?.split('_').skip(1);
-    let namespace = parts.next()?;
-    let claim = parts.next()?;
-    parts.next().is_none().then(|| format!("{namespace}/{claim}"))
+    let directory = path.rsplit('/').next()?;
+    let parts: Vec<&str> = directory.strip_prefix("pvc-")?.split('_').collect();
+    let [_uid, namespace, claim] = parts[..] else { return None };
+    Some(format!("{namespace}/{claim}"))
 }
 
 /// The name of a source for the owner: its claim, or else its path.
@@ -44,8 +44,10 @@ impl Wanted<'_> {
         let line = line.of_sources(|it| self.matches(it)).until(self.moment);
         let is_present = |it: &Snapshot| it.path.rsplit('/').next() == self.present;
 
-        let present = line.of_sources(is_present).best_copy();
-        present.filter(|it| it.kind.has_data()).or_else(|| line.best_copy())
+        match line.of_sources(is_present).best_copy() {
+            Some(present) if present.kind.has_data() => Some(present),
+            _ => line.best_copy(),
+        }
     }
 
     /// The line from which this node restores if the owner names none; `None` if no line has the source. `own` is this

@@ -92,7 +92,10 @@ pub fn choose(releases: &Releases, situation: Situation, members: impl FnOnce() 
     };
 
     // Only a newer release is taken: a rollback of the image brings an older list, which must not downgrade k3s.
-    let Some(patch) = releases.of_minor(own.minor).ok().filter(|it| it.version > own) else { return Choice::Stay };
+    let patch = match releases.of_minor(own.minor) {
+        Ok(listed) if listed.version > own => listed,
+        _ => return Choice::Stay,
+    };
     if tried == Some(patch.binary.sha256) {
         return Choice::Patch(patch.clone());
     }

@@ -151,6 +151,13 @@ pub fn select_at_boot(
     if has_image_k3s && *named == K3sBinary::Unnamed {
         return None;
     }
-    let wanted = if has_image_k3s { None } else { named.of(ARCHITECTURE).map(|binary| binary.sha256) };
-    last.into_iter().chain(wanted).find(|binary| stored.contains(binary))
+    if last.is_some_and(|binary| stored.contains(&binary)) {
+        return last;
+    }
+    if has_image_k3s {
+        return None;
+    }
+
+    let wanted = named.of(ARCHITECTURE)?.sha256;
+    stored.contains(&wanted).then_some(wanted)
 }

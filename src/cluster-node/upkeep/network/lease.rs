@@ -53,12 +53,21 @@ impl Lease {
 
         let domains = format!("{} {}", text("search"), text("domain"));
         let domains = domains.split(' ').map(|name| name.strip_suffix('.').unwrap_or(name));
+        let prefix = match text("mask").parse::<u8>() {
+            Ok(prefix @ 1..=32) => prefix,
+            _ => DEFAULT_PREFIX,
+        };
+        let mtu = match text("mtu").parse::<u16>() {
+            Ok(mtu) if mtu >= MIN_MTU => Some(u32::from(mtu)),
+            _ => None,
+        };
+
         Some(Lease {
             address,
-            prefix: text("mask").parse().ok().filter(|prefix| (1..=32).contains(prefix)).unwrap_or(DEFAULT_PREFIX),
+            prefix,
             server: host(&text("serverid")),
             routes,
-            mtu: text("mtu").parse::<u16>().ok().filter(|mtu| *mtu >= MIN_MTU).map(u32::from),
+            mtu,
             dns: hosts("dns"),
             // udhcpc replaces a malformed domain by "bad".
             search: domains.filter(|name| is_domain(name) && *name != "bad").map(str::to_owned).collect(),

@@ -24,21 +24,23 @@ pub enum Step {
 impl NetworkState {
     /// What the kernel should have.
     pub fn wanted(&self, interfaces: &[Interface]) -> KernelState {
+        let mut links = self.plan.links.clone();
         // udhcpc may also be run by hand, on any interface.
-        let unplanned =
-            interfaces.iter().filter(|interface| self.plan.link(&interface.name).is_none()).map(|interface| LinkPlan {
-                name: interface.name.clone(),
-                metric: BASE_METRIC.saturating_add(interface.index),
-                ..LinkPlan::default()
-            });
-        let links = self.plan.links.iter().cloned().chain(unplanned);
-        links.flat_map(|link| self.items(&link, self.leases.get(&link.name))).collect()
+        for interface in interfaces.iter().filter(|interface| self.plan.link(&interface.name).is_none()) {
+            let metric = BASE_METRIC.saturating_add(interface.index);
+            links.push(LinkPlan { name: interface.name.clone(), metric, ..LinkPlan::default() });
+        }
+
+        links.iter().flat_map(|link| self.items(link, self.leases.get(&link.name))).collect()
     }
 
     /// What the kernel should have for one interface.
     fn items(&self, link: &LinkPlan, lease: Option<&Lease>) -> KernelState {
         let own = |item: Item| (link.name.clone(), item);
-        let mut items: KernelState = link.vlan.iter().cloned().map(Item::Vlan).map(own).collect();
+        let mut items = KernelState::new();
+        if let Some(vlan) = &link.vlan {
+            items.push(own(Item::Vlan(vlan.clone())));
+        }
         if let Some(mtu) = link.mtu.or(lease.and_then(|lease| lease.mtu)) {
             if mtu > ETHERNET_MTU
                 && let Some(vlan) = &link.vlan
@@ -82,17 +84,22 @@ pub fn steps(owned: &KernelState, wanted: &KernelState) -> Vec<(String, Step)> {
     // When an interface loses its last address, the kernel removes all its routes, including those of other programs.
     // So new addresses are set before the stale ones are removed, unless the interface is a VLAN that is about to be
     // created anew.
-    let has_stale =
-        |link: &String, is_kind: fn(&Item) -> bool| stale.iter().any(|(name, item)| name == link && is_kind(item));
-    let early_addresses = wanted.iter().filter(|(link, item)| {
-        matches!(item, Item::Address(_))
-            && has_stale(link, |item| matches!(item, Item::Address(_)))
-            && !has_stale(link, |item| matches!(item, Item::Vlan(_)))
-    });
+    let mut steps = Vec::new();
+    for (link, item) in wanted.iter().filter(|(_, item)| matches!(item, Item::Address(_))) {
+        let loses_address = stale.iter().any(|(name, old)| name == link && matches!(old, Item::Address(_)));
+        let loses_vlan = stale.iter().any(|(name, old)| name == link && matches!(old, Item::Vlan(_)));
+        if loses_address && !loses_vlan {
+            steps.push((link.clone(), Step::Set(item.clone())));
+        }
+    }
 
-    let set = |(link, item): &(String, Item)| (link.clone(), Step::Set(item.clone()));
-    let removals = stale.iter().map(|(link, item)| (link.clone(), Step::Remove(item.clone())));
-    early_addresses.map(set).chain(removals).chain(wanted.iter().map(set)).collect()
+    for (link, item) in stale {
+        steps.push((link.clone(), Step::Remove(item.clone())));
+    }
+    for (link, item) in wanted {
+        steps.push((link.clone(), Step::Set(item.clone())));
+    }
+    steps
 }
 
 /// Whether an item is an MTU, and `wanted` has an MTU for the same interface. Setting an MTU can reset the NIC, so a

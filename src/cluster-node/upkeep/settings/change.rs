@@ -193,7 +193,7 @@ impl State {
     /// Applies the SSH keys of the newest version. They stay if the versions are lost.
     pub fn follow_keys(&mut self, history: &History) {
         let Some(head) = history.head() else { return };
-        let origin = (!history.is_repaired()).then(|| Origin::of(head));
+        let origin = if history.is_repaired() { None } else { Some(Origin::of(head)) };
         if origin.as_ref() != self.keys.as_ref().map(|keys| &keys.origin) {
             self.keys = history.keys();
             self.merge();
@@ -316,8 +316,10 @@ impl State {
 
     /// Records that the version `link` cannot be tried now.
     pub(super) fn postpone(&mut self, link: &Link, now: Time, cause: String, awaited: BTreeSet<Check>) {
-        let last = self.postponement.take().filter(|last| last.version == link.digest());
-        let delay = last.map_or(POSTPONEMENT, |last| last.delay.saturating_mul(2).min(MAX_POSTPONEMENT));
+        let delay = match &self.postponement {
+            Some(last) if last.version == link.digest() => last.delay.saturating_mul(2).min(MAX_POSTPONEMENT),
+            _ => POSTPONEMENT,
+        };
         self.postponement = Some(Postponement { version: link.digest(), delay, until: now + delay, cause, awaited });
     }
 
@@ -342,12 +344,12 @@ impl State {
     /// Begins a trial by the agent's checks for the wanted node.yaml, which has replaced `former` and restarts k3s.
     pub fn begin_checked_trial(&mut self, now: Time, former: &[u8], before: &Examination) {
         let is_safe = self.trial.is_none() && is_reversible(former, &self.confirmed);
-        let subject = Subject::Own(is_safe.then(|| former.to_vec()));
+        let way_back = if is_safe { Some(former.to_vec()) } else { None };
+        let subject = Subject::Own(way_back);
 
-        let earlier = self.checked_trial.take().filter(|it| matches!(it.subject, Subject::Own(_)));
-        self.checked_trial = Some(match earlier {
-            Some(earlier) => earlier.continued(now, subject),
-            None => CheckedTrial::new(now, subject, [Effect::K3s].into(), before),
+        self.checked_trial = Some(match self.checked_trial.take() {
+            Some(earlier) if matches!(earlier.subject, Subject::Own(_)) => earlier.continued(now, subject),
+            _ => CheckedTrial::new(now, subject, [Effect::K3s].into(), before),
         });
     }
 
@@ -381,9 +383,9 @@ impl State {
     }
 
     /// Records that the stored node.yaml has failed, and goes back to `former`.
-    pub(super) fn reject(&mut self, former: Option<Vec<u8>>, cause: &str) {
-        let Some(former) = former else { return };
-        self.stored_copies(&self.with_copies(&former).unwrap_or(former));
+    pub(super) fn reject(&mut self, former: Vec<u8>, cause: &str) {
+        let restored = self.with_copies(&former).unwrap_or(former);
+        self.stored_copies(&restored);
         self.must_restore = true;
 
         let text = format!("a change of node.yaml was rolled back: {cause}");
@@ -558,13 +560,19 @@ impl State {
             None => None,
         };
 
-        let overrides = self.wanted_shared().and_then(|layer| origins::overrides(self.wanted(), layer));
-        let ignored = NodeYaml::parse(&self.merged).ignored_keys().map(|message| {
-            Finding::from_message(Severity::Warning, Kind::Config, "this-version-ignores-a-part-of-node.yaml", message)
-        });
-        // The owner has chosen these, or has seen them at the terminal.
-        let notes = trial.into_iter().chain(overrides);
-        self.file_problems.iter().chain(&self.unit_problems).cloned().chain(ignored).chain(notes).collect()
+        let mut problems = self.file_problems.clone();
+        problems.extend_from_slice(&self.unit_problems);
+        if let Some(message) = NodeYaml::parse(&self.merged).ignored_keys() {
+            let key = "this-version-ignores-a-part-of-node.yaml";
+            problems.push(Finding::from_message(Severity::Warning, Kind::Config, key, message));
+        }
+
+        // The trial and the overrides are only notes: the owner has chosen them, or has seen them at the terminal.
+        problems.extend(trial);
+        if let Some(layer) = self.wanted_shared() {
+            problems.extend(origins::overrides(self.wanted(), layer));
+        }
+        problems
     }
 }
 

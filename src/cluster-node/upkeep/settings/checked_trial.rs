@@ -167,14 +167,15 @@ impl CheckedTrial {
             .regressions(&self.checks)
             .next()
             .map(|(check, finding)| Problem { text: finding.text.clone(), may_be_external: check.may_fail_anyway() });
-        let sight = match (k3s_failure, &regression) {
-            (Some(_), _) => Sight::Crashing,
-            (None, Some(_)) => Sight::Broken,
-            (None, None) => Sight::Working,
-        };
-        if let Some(problem) = k3s_failure.map(Problem::own).or(regression) {
+        let sight = if let Some(failure) = k3s_failure {
+            self.problem = Problem::own(failure);
+            Sight::Crashing
+        } else if let Some(problem) = regression {
             self.problem = problem;
-        }
+            Sight::Broken
+        } else {
+            Sight::Working
+        };
 
         let steady = if self.has_k3s_settings() { K3S_STEADY_TIME } else { STEADY_TIME };
         match (self.judge.look(now, sight, steady), switch) {

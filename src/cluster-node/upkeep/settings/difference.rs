@@ -181,8 +181,9 @@ fn needs_trial(key: &str) -> bool {
 /// The key as the owner writes it. The owner writes some sections at the top level, which the node stores below
 /// `roles.capabilities`.
 pub fn as_written(key: &str) -> &str {
-    let is_moved = |inner: &&str| inner.split('.').next().is_some_and(|name| MOVED_KEYS.contains(&name));
-    key.strip_prefix("roles.capabilities.").filter(is_moved).unwrap_or(key)
+    let Some(inner) = key.strip_prefix("roles.capabilities.") else { return key };
+    let is_moved = inner.split('.').next().is_some_and(|name| MOVED_KEYS.contains(&name));
+    if is_moved { inner } else { key }
 }
 
 /// The effects of a change of a key of the node, and whether it can cut the owner off.

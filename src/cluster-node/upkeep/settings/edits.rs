@@ -84,9 +84,18 @@ fn unit_edit_advice(file: &str) -> String {
 
 /// The keys of the file, each only once.
 fn key_lines(authorized_keys: &str) -> Vec<String> {
-    let lines = authorized_keys.lines().map(|line| line.split_whitespace().collect::<Vec<_>>().join(" "));
+    let mut keys = Vec::new();
     let mut seen = BTreeSet::new();
-    lines.filter(|line| !line.is_empty() && !line.starts_with('#') && seen.insert(line.clone())).collect()
+    for line in authorized_keys.lines() {
+        let line = line.split_whitespace().collect::<Vec<_>>().join(" ");
+        if line.is_empty() || line.starts_with('#') {
+            continue;
+        }
+        if seen.insert(line.clone()) {
+            keys.push(line);
+        }
+    }
+    keys
 }
 
 /// Whether `authorized_keys` has exactly the keys of `file`.
@@ -124,11 +133,11 @@ pub fn with_appended_keys(content: &[u8], authorized_keys: &str) -> Option<Vec<u
             login.insert("ssh_authorized_keys".to_owned(), json!(keys));
             login.retain(|_, value| !value.is_null());
         }
-    });
-    edited.ok().filter(|edited| {
-        let file = NodeYaml::parse(edited);
-        file.is_bootable() && file.login.keys == keys
     })
+    .ok()?;
+
+    let file = NodeYaml::parse(&edited);
+    if file.is_bootable() && file.login.keys == keys { Some(edited) } else { None }
 }
 
 #[cfg(test)]

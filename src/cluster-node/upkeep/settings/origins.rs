@@ -54,9 +54,10 @@ pub fn show_shared_keys(rows: &mut Vec<[String; 3]>, effective: &[u8]) {
 /// The warning about the values of cluster.yaml that node.yaml overrides. They may be older than cluster.yaml, so the
 /// owner may have forgotten them.
 pub(super) fn overrides(own: &[u8], layer: &Layer) -> Option<Finding> {
-    let own = chosen_values(own);
+    let chosen = chosen_values(own);
     let mut shared = written_values(layer.file.as_bytes());
-    shared.retain(|key, value| key != "login.ssh_authorized_keys" && own.get(key).is_some_and(|own| own != value));
+    shared.remove("login.ssh_authorized_keys");
+    shared.retain(|key, value| chosen.get(key).is_some_and(|own_value| own_value != value));
     let keys = printable(&Vec::from_iter(shared.into_keys()).join(", "));
     if keys.is_empty() {
         return None;

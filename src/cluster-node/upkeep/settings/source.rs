@@ -73,7 +73,9 @@ pub fn select(files: &[Listed]) -> (Option<&str>, Option<Misnamed>) {
 /// Whether a file name resembles node.yaml.
 fn is_similar(name: &str) -> bool {
     let name = name.to_ascii_lowercase();
-    name.strip_prefix("node").and_then(|rest| rest.split_once(".y")).is_some_and(|(_, end)| end.contains("ml"))
+    let Some(rest) = name.strip_prefix("node") else { return false };
+    // This accepts both `.yaml` and `.yml`, with any text around them.
+    rest.split_once(".y").is_some_and(|(_, end)| end.contains("ml"))
 }
 
 /// The configuration of a boot.

@@ -71,9 +71,14 @@ mod tests {
 
             let content = content.unwrap_or_default();
             for length in [0, 1, content.len() / 2, content.len().saturating_sub(1)] {
-                let start = content.iter().copied().take(length);
-                for torn in [start.clone().collect(), start.chain([b'#'; 99]).take(content.len()).collect()] {
-                    states.push(partition.clone().into_iter().chain([(name, torn)]).collect());
+                let cut_off: Vec<u8> = content.iter().copied().take(length).collect();
+                let mut with_stale_end = cut_off.clone();
+                with_stale_end.resize(content.len(), b'#');
+
+                for torn in [cut_off, with_stale_end] {
+                    let mut state = partition.clone();
+                    state.insert(name, torn);
+                    states.push(state);
                 }
             }
             states.push(partition.clone());

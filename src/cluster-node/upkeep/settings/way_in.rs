@@ -36,7 +36,11 @@ impl Lockout {
         match (Lockout::of(old), Lockout::of(new)?) {
             (Some(Lockout::NoLogin), _) => None,
             (Some(Lockout::ClosedPort), Lockout::ClosedPort) => {
-                (has_password(old) && !has_password(new)).then_some(Lockout::LastPassword)
+                if has_password(old) && !has_password(new) {
+                    Some(Lockout::LastPassword)
+                } else {
+                    None
+                }
             }
             (_, lockout) => Some(lockout),
         }
@@ -51,10 +55,11 @@ impl Lockout {
     pub fn by_shared(file: &str, history: &History, state: &State) -> Option<Lockout> {
         let merged = effective(state.confirmed(), Some(&Layer::new(file)));
         let here = Lockout::between(&state.effective_with(state.confirmed()), &merged);
-        here.or(match history.head() {
+        let elsewhere = match history.head() {
             Some(_) => Lockout::between(history.chain().file.as_bytes(), file.as_bytes()),
             None => Lockout::of(file.as_bytes()),
-        })
+        };
+        here.or(elsewhere)
     }
 
     /// The lockout that a cluster.yaml causes only together with this machine's node.yaml, which gives `merged`. The

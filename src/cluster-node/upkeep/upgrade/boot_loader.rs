@@ -124,14 +124,14 @@ impl BootLoader {
         }
 
         let text = String::from_utf8_lossy(content.strip_prefix(BLOCK_SIGNATURE.as_bytes())?);
-        let value = |key: &str| {
-            text.split_inclusive('\n').find_map(|line| line.strip_prefix(key)?.strip_prefix('=')?.strip_suffix('\n'))
-        };
+        let version = version_of_block(name)?;
+        if block_value(&text, "version")? != version.to_string() {
+            return None;
+        }
 
-        let version = version_of_block(name).filter(|version| value("version") == Some(&version.to_string()))?;
         // GRUB skips an entry without an order.
-        value("order")?;
-        let tries_left = match value("tries")? {
+        block_value(&text, "order")?;
+        let tries_left = match block_value(&text, "tries")? {
             "good" => None,
             count => Some(count.parse().ok()?),
         };
@@ -142,6 +142,11 @@ impl BootLoader {
 /// An environment block with these lines.
 pub(crate) fn block(lines: &str) -> String {
     format!("{:#<BLOCK_BYTES$}", format!("{BLOCK_SIGNATURE}{lines}"))
+}
+
+/// The value of the line `key=VALUE` in an environment block. A line without its newline does not count.
+fn block_value<'a>(text: &'a str, key: &str) -> Option<&'a str> {
+    text.split_inclusive('\n').find_map(|line| line.strip_prefix(key)?.strip_prefix('=')?.strip_suffix('\n'))
 }
 
 fn version_of_block(name: &str) -> Option<Version> {

@@ -191,8 +191,10 @@ impl Coordinator {
             }
             Step::RebootRequested => {
                 // No answer is not an error: the node may already be rebooting.
-                let report = report.filter(|report| report.phase != Phase::Idle);
-                if let Some(Progress::Stop(cause)) = report.map(|report| self.reboot_progress(now, target, &report)) {
+                if let Some(report) = report
+                    && report.phase != Phase::Idle
+                    && let Progress::Stop(cause) = self.reboot_progress(now, target, &report)
+                {
                     return Err(cause.into());
                 }
 
@@ -370,7 +372,8 @@ mod tests {
             assert_eq!(rollout.action, end);
             let lines = rollout.coordinator.take_lines();
             assert_eq!(lines[..2], ["a: 2 is installed (3 s)", "a: it runs 2, and is healthy (4 s)"]);
-            assert_eq!(lines[4..], Vec::from_iter((!has_own).then_some("done: 2 machines have 2")));
+            let last_lines = if has_own { Vec::new() } else { vec!["done: 2 machines have 2"] };
+            assert_eq!(lines[4..], last_lines);
         }
     }
 

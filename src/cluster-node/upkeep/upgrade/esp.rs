@@ -110,14 +110,17 @@ impl EspFacts {
         let stays = |version: &Version| is_retained(&entries, running, version) || fallback.as_ref() == Some(version);
         let mut plan = self.clean(running, |version| version != new && stays(version));
 
-        let names = self.loader().image_files(new);
-        let files = names.iter().map(|(name, part)| (format!("{IMAGE_DIRECTORY}/{name}"), *part));
+        let files = self.loader().image_files(new);
         plan.push(EspAction::StoreBaseline);
-        plan.extend(files.clone().flat_map(|(path, part)| [EspAction::WriteImage(path, part), EspAction::Sync]));
-        plan.extend(files.map(|(path, part)| EspAction::VerifyImage(path, part)));
-        plan.extend(
-            self.write_entry(&BootEntry { version: new.clone(), tries_left: Some(BOOT_ATTEMPTS) }, &self.arguments),
-        );
+        for (name, part) in &files {
+            plan.extend([EspAction::WriteImage(format!("{IMAGE_DIRECTORY}/{name}"), *part), EspAction::Sync]);
+        }
+        for (name, part) in &files {
+            plan.push(EspAction::VerifyImage(format!("{IMAGE_DIRECTORY}/{name}"), *part));
+        }
+
+        let trial_entry = BootEntry { version: new.clone(), tries_left: Some(BOOT_ATTEMPTS) };
+        plan.extend(self.write_entry(&trial_entry, &self.arguments));
         Ok(plan)
     }
 
@@ -220,26 +223,40 @@ impl EspFacts {
             legacy_grub::ENTRY_NAME | legacy_grub::SCRIPT_NAME => !self.has_loader_entry(),
             _ => name == loader.fallback_name() && fallback.is_none(),
         };
-        let is_obsolete_entry = |(name, content): &&(String, Vec<u8>)| match loader.parse_entry(name, content) {
-            Some(entry) => {
-                let is_replaced = entry.tries_left.is_some() && is_good(&entry.version);
-                is_replaced || !stays(&entry.version)
+
+        let mut obsolete_entries = Vec::new();
+        for (name, content) in &self.entry_files {
+            let is_obsolete = match loader.parse_entry(name, content) {
+                Some(entry) => {
+                    let is_replaced = entry.tries_left.is_some() && is_good(&entry.version);
+                    is_replaced || !stays(&entry.version)
+                }
+                None => loader.is_entry_name(name) || is_leftover(name),
+            };
+            if is_obsolete {
+                obsolete_entries.push(name);
             }
-            None => loader.is_entry_name(name) || is_leftover(name),
-        };
+        }
 
-        let is_needed = |version: Version| {
-            let is_listed = fallback.as_ref() == Some(&version) || entries.iter().any(|entry| entry.version == version);
-            stays(&version) && (version == *running || is_listed)
-        };
-        let is_obsolete_image = |name: &&String| {
-            let version = loader.version_of_image_file(name);
-            // Earlier versions write an image under a temporary name.
-            name.ends_with(".new") || is_leftover(name) || version.is_some_and(|version| !is_needed(version))
-        };
+        let mut obsolete_images = Vec::new();
+        for name in &self.image_files {
+            let is_obsolete = match loader.version_of_image_file(name) {
+                Some(version) => {
+                    let is_listed =
+                        fallback.as_ref() == Some(&version) || entries.iter().any(|it| it.version == version);
+                    let is_used = is_listed || version == *running;
+                    !is_used || !stays(&version)
+                }
+                // Earlier versions write an image under a temporary name.
+                None => name.ends_with(".new") || is_leftover(name),
+            };
+            if is_obsolete {
+                obsolete_images.push(name);
+            }
+        }
 
-        let mut plan = remove(ENTRY_DIRECTORY, self.entry_files.iter().filter(is_obsolete_entry).map(|(name, _)| name));
-        plan.extend(remove(IMAGE_DIRECTORY, self.image_files.iter().filter(is_obsolete_image)));
+        let mut plan = remove(ENTRY_DIRECTORY, obsolete_entries.into_iter());
+        plan.extend(remove(IMAGE_DIRECTORY, obsolete_images.into_iter()));
         plan
     }
 
@@ -264,8 +281,9 @@ impl EspFacts {
     /// The image that the fallback entry boots; `None` if there is no such entry, or if the running image has a good
     /// entry again.
     fn needed_fallback(&self, running: &Version) -> Option<Version> {
-        let version = self.loader().parse_fallback(self.entry_content(self.loader().fallback_name())?)?;
-        (!self.is_good(running)).then_some(version)
+        let content = self.entry_content(self.loader().fallback_name())?;
+        let version = self.loader().parse_fallback(content)?;
+        if self.is_good(running) { None } else { Some(version) }
     }
 
     fn has_loader_entry(&self) -> bool {

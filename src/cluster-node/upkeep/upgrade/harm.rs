@@ -119,9 +119,13 @@ impl Harm {
         if !self.expected(version).contains(&Check::Kubernetes) {
             return;
         }
-        baseline.kubernetes = baseline.kubernetes.take().or_else(implied);
-        if let Some(expectation) = &mut baseline.kubernetes {
-            expectation.probe_image = expectation.probe_image.take().or_else(|| self.probe_image.clone());
+        if baseline.kubernetes.is_none() {
+            baseline.kubernetes = implied();
+        }
+        if let Some(expectation) = &mut baseline.kubernetes
+            && expectation.probe_image.is_none()
+        {
+            expectation.probe_image.clone_from(&self.probe_image);
         }
     }
 

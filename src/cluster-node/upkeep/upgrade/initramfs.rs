@@ -17,7 +17,8 @@ pub fn compressed_part(mut rest: &[u8]) -> Option<&[u8]> {
         rest = rest.get(entry_end..)?;
     }
     // Zeros pad the end of the archive.
-    rest.get(rest.iter().position(|byte| *byte != 0)?..)
+    let padding = rest.iter().position(|byte| *byte != 0)?;
+    rest.get(padding..)
 }
 
 fn hex_field(header: &[u8], offset: usize) -> Option<usize> {

@@ -7,7 +7,10 @@ const COUNT_PREFIX: &str = "clusteros.arguments=";
 
 /// The text that a boot entry appends to the command line; `None` without arguments.
 pub fn marked(arguments: &[String]) -> Option<String> {
-    (!arguments.is_empty()).then(|| format!("{COUNT_PREFIX}{} {}", arguments.len(), arguments.join(" ")))
+    if arguments.is_empty() {
+        return None;
+    }
+    Some(format!("{COUNT_PREFIX}{} {}", arguments.len(), arguments.join(" ")))
 }
 
 /// The added arguments on a kernel's command line.

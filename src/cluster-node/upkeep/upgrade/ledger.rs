@@ -83,10 +83,13 @@ impl Ledger {
     /// Why the machine of the last attempt must not reboot after all: Kubernetes may have failed since the coordinator
     /// chose that machine. `lacks_baseline` is true if the machine runs k3s, and its trial would not test k3s.
     pub fn objection(&self, lacks_baseline: bool, is_needed_by_etcd: bool) -> Option<&'static str> {
-        if lacks_baseline && self.attempt().is_none_or(|attempt| attempt.was_healthy) {
+        let was_unhealthy = self.attempt().is_some_and(|attempt| !attempt.was_healthy);
+        if lacks_baseline && !was_unhealthy {
             return Some("it was not Ready during the install, so its trial could not test the pods");
         }
-        if is_needed_by_etcd && self.attempt().is_none_or(|attempt| !attempt.may_stop_etcd) {
+
+        let may_stop_etcd = self.attempt().is_some_and(|attempt| attempt.may_stop_etcd);
+        if is_needed_by_etcd && !may_stop_etcd {
             return Some("etcd would lose its quorum without it");
         }
         None

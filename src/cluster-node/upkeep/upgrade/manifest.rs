@@ -53,8 +53,10 @@ impl Manifest {
             if signature == NO_SIGNATURE {
                 bail!("it is not signed; {remedy}");
             }
-            let signature = STANDARD.decode(signature).ok().and_then(|bytes| Signature::from_slice(&bytes).ok());
-            if signature.is_some_and(|signature| trusted.have_signed(signed, &signature)) {
+            if let Ok(bytes) = STANDARD.decode(signature)
+                && let Ok(decoded) = Signature::from_slice(&bytes)
+                && trusted.have_signed(signed, &decoded)
+            {
                 return Ok(());
             }
             Err(format!("its signature is not of this system's key, or its manifest was changed; {remedy}").into())
@@ -88,8 +90,10 @@ impl Manifest {
         let mut rest = start;
         let mut value = |name| take_field(&mut rest, name).ok_or(damaged);
         value("clusteros")?;
-        let [for_product, version, size, sum] =
-            [value("product")?, value("version")?, value("size")?, value("sha256")?];
+        let for_product = value("product")?;
+        let version = value("version")?;
+        let size = value("size")?;
+        let sum = value("sha256")?;
 
         let signed = start.get(..start.len() - rest.len()).unwrap_or_default();
         let signature = take_field(&mut rest, "signature").ok_or("it is not signed; build it with APPLIANCE_KEY")?;
@@ -144,9 +148,12 @@ impl Claim {
 
 /// Whether the manifest at the `start` of an upgrade file says that no key has signed it.
 pub fn lacks_signature(mut start: &[u8]) -> bool {
-    let has_fields =
-        ["clusteros", "product", "version", "size", "sha256"].iter().all(|it| take_field(&mut start, it).is_some());
-    has_fields && take_field(&mut start, "signature") == Some(NO_SIGNATURE)
+    for name in ["clusteros", "product", "version", "size", "sha256"] {
+        if take_field(&mut start, name).is_none() {
+            return false;
+        }
+    }
+    take_field(&mut start, "signature") == Some(NO_SIGNATURE)
 }
 
 /// Splits a product into the id of the OS and the architecture.

@@ -229,7 +229,8 @@ impl Machine {
         }
         let free: Vec<_> = (0..).filter(|cluster| !self.cached.fat.contains_key(cluster)).take(data.len()).collect();
         for (at, (cluster, data)) in free.iter().zip(data).enumerate() {
-            self.write(Write::Fat(*cluster, Some(*free.get(at + 1).unwrap_or(cluster))));
+            let next = free.get(at + 1).unwrap_or(cluster);
+            self.write(Write::Fat(*cluster, Some(*next)));
             self.write(Write::Data(*cluster, data.clone()));
         }
         self.write(Write::Directory(path.to_owned(), Some((free[0], data.concat().len()))));
@@ -385,7 +386,8 @@ impl Machine {
             };
         }
 
-        self.install(running, next).map(|()| false)
+        self.install(running, next)?;
+        Ok(false)
     }
 
     fn install(&mut self, running: u8, new: u8) -> Result<(), String> {
@@ -436,7 +438,9 @@ fn simulate(loader: BootLoader, max_cuts: usize, bug: Bug) -> Result<usize, Stri
             if booted.len() + boots_left > MAX_BOOTS {
                 return Err(format!("the machine does not converge, after {cuts} cuts, from {:?}", booted.first()));
             }
-            remaining.extend(booted.into_iter().rev().zip(boots_left + 1..));
+            for (later_boots, disk) in booted.into_iter().rev().enumerate() {
+                remaining.insert(disk, 1 + later_boots + boots_left);
+            }
         }
     }
 

@@ -186,6 +186,12 @@ fn as_in_a_rollout(finding: Finding) -> Finding {
     if finding.kind == Kind::Tunnel { finding.with_severity(Severity::Error) } else { finding }
 }
 
+/// Whether the unit `name` has settled, and has no finding.
+fn unit_works(name: &str, units: &[UnitStatus], findings: &Findings) -> bool {
+    let has_failed = findings.iter().any(|finding| finding.kind == Kind::Unit && finding.key == name);
+    !has_failed && units.iter().any(|unit| unit.name == name && unit.settled())
+}
+
 impl Report {
     /// Sets the health. `lack_of_proof` is the problem of an image that is marked good, and has run no pods yet.
     pub fn judge(&mut self, findings: &Findings, lack_of_proof: Option<String>) {
@@ -213,13 +219,12 @@ impl Report {
     /// [`Report::add_soak`]. If one of the units does not run after the soak, no digest is added.
     pub fn add_tested_units(&mut self, baseline: &Baseline, units: &[UnitStatus], findings: &Findings) {
         let names = baseline.tested_units();
-        let runs = |name: &&str| {
-            let has_failed = findings.iter().any(|finding| finding.kind == Kind::Unit && finding.key == *name);
-            !has_failed && units.iter().any(|unit| unit.name == *name && unit.settled())
-        };
+        if names.is_empty() {
+            return;
+        }
 
         let is_soaking = self.on_trial || self.soak.is_some();
-        if !names.is_empty() && (is_soaking || names.iter().all(runs)) {
+        if is_soaking || names.iter().all(|name| unit_works(name, units, findings)) {
             self.tested_units = Some(base::text::hash(names.join(" ").into_bytes()) as u32);
         }
     }
@@ -457,14 +462,11 @@ impl Plan {
         without: &[String],
     ) -> Result<Plan, Obstacle> {
         let permanent = |text: String| Obstacle { text, is_transient: false };
-        // The first file for an architecture, with its index.
-        let file_for =
-            |architecture: &Architecture| files.iter().zip(0..).find(|(it, _)| it.architecture == *architecture);
-        // Whether an earlier file has the same architecture.
-        let is_duplicate =
-            |(file, at): &(&Claim, usize)| file_for(&file.architecture).is_some_and(|first| first.1 != *at);
-        if let Some((Claim { architecture, .. }, _)) = files.iter().zip(0..).find(is_duplicate) {
-            return Err(permanent(format!("two files are for {architecture}; name one for each architecture")));
+        let mut architectures = BTreeSet::new();
+        for Claim { architecture, .. } in files {
+            if !architectures.insert(architecture) {
+                return Err(permanent(format!("two files are for {architecture}; name one for each architecture")));
+            }
         }
         if let Some(name) = without.iter().find(|name| !members.iter().any(|(member, _)| member == *name)) {
             return Err(permanent(format!("--without {name}: there is no such node; 'node-agent peers' shows all")));
@@ -514,7 +516,8 @@ impl Plan {
                 return Err(transient(&cause));
             }
 
-            let Some((Claim { version, .. }, file)) = file_for(&report.architecture) else {
+            let own_file = files.iter().enumerate().find(|(_, it)| it.architecture == report.architecture);
+            let Some((file, Claim { version, .. })) = own_file else {
                 let why = format!("it is {0}, and no file is; name the file for {0}, too", report.architecture);
                 // Kubernetes does not support a kubelet that is newer than the servers.
                 if report.is_server {
@@ -599,9 +602,10 @@ impl Plan {
             }
 
             let has_release = |it: &Report| files.iter().any(|file| it.version == Some(file.version.to_string()));
+            let may_be_down_server = state.is_down_server() || matches!(state, MemberState::Away(_));
             match &mut state {
                 _ if without.contains(name) => {}
-                state if !without.is_empty() && (state.is_down_server() || matches!(state, MemberState::Away(_))) => {}
+                _ if may_be_down_server && !without.is_empty() => {}
                 // Its error is not excused, since this very release may be the cause.
                 MemberState::Report(report) if report.is_unproven && has_release(report) => {}
                 MemberState::Away(word) => {

@@ -268,11 +268,13 @@ mod tests {
     /// Runs the checks once a minute, and returns the minute in which a soak of 30 ends.
     fn run(soak: &mut Soak, look: impl Fn(u64) -> Look) -> u64 {
         let mut faults = Faults::default();
-        let mut ends = |minute: &u64| {
-            soak.observe(&mut faults, &look(*minute), 30 * MINUTE);
-            !soak.is_open()
-        };
-        (1..999).find(&mut ends).unwrap()
+        for minute in 1..999 {
+            soak.observe(&mut faults, &look(minute), 30 * MINUTE);
+            if !soak.is_open() {
+                return minute;
+            }
+        }
+        panic!("the soak does not end");
     }
 
     fn standing(soak: &Soak, elapsed: Duration) -> Option<Standing> {

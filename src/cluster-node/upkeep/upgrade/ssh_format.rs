@@ -26,7 +26,7 @@ pub fn with_prefix(mut id: KeyId, prefix: &[u8]) -> KeyId {
 
 pub(crate) fn id_of(key: &KeyData) -> Option<KeyId> {
     match key {
-        KeyData::Ed25519(key) => Some(key.0).filter(is_ed25519),
+        KeyData::Ed25519(key) if is_ed25519(&key.0) => Some(key.0),
         KeyData::Rsa(_) | KeyData::Ecdsa(_) | KeyData::SkEd25519(_) | KeyData::SkEcdsaSha2NistP256(_) => {
             Some(with_prefix(key.fingerprint(HashAlg::Sha256).sha256()?, &OTHER_KIND))
         }
@@ -35,7 +35,8 @@ pub(crate) fn id_of(key: &KeyData) -> Option<KeyId> {
 }
 
 fn parse_line(line: &str) -> Option<PublicKey> {
-    PublicKey::from_openssh(&Vec::from_iter(line.split_whitespace().take(2)).join(" ")).ok()
+    let type_and_key = Vec::from_iter(line.split_whitespace().take(2));
+    PublicKey::from_openssh(&type_and_key.join(" ")).ok()
 }
 
 /// The id of a key in SSH's wire format.

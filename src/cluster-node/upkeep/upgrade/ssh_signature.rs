@@ -38,10 +38,9 @@ impl SshSignature {
     /// The cause, about the file that has the signature.
     pub fn parse(text: &[u8], namespace: &str) -> Result<SshSignature, &'static str> {
         let blob = decode(text).ok_or("its SSH signature is damaged, or there are two")?;
-        let parsed = Decoder::from_bytes(&blob)
-            .ok()
-            .and_then(|mut decoder| SshSig::decode(&mut decoder).ok())
-            .ok_or("its SSH signature is damaged")?;
+        let damaged = "its SSH signature is damaged";
+        let mut decoder = Decoder::from_bytes(&blob).map_err(|_| damaged)?;
+        let parsed = SshSig::decode(&mut decoder).map_err(|_| damaged)?;
         if parsed.namespace() != namespace || parsed.hash_alg() != HASH {
             return Err("its SSH signature has another namespace or hash");
         }
@@ -52,7 +51,9 @@ impl SshSignature {
 
     /// Parses a key and a signature in SSH's wire format.
     pub fn of_blobs(key: &[u8], signature: &[u8]) -> Option<SshSignature> {
-        SshSignature::of(PublicKey::from_bytes(key).ok()?.key_data(), &Signature::try_from(signature).ok()?)
+        let key = PublicKey::from_bytes(key).ok()?;
+        let signature = Signature::try_from(signature).ok()?;
+        SshSignature::of(key.key_data(), &signature)
     }
 
     fn of(key: &KeyData, signature: &Signature) -> Option<SshSignature> {
@@ -78,7 +79,10 @@ impl SshSignature {
         }
 
         let mut decoder = Decoder::from_bytes(&self.signature).ok()?;
-        let key = KeyData::decode(&mut decoder).ok().filter(|key| id_of(key) == Some(self.key))?;
+        let key = KeyData::decode(&mut decoder).ok()?;
+        if id_of(&key) != Some(self.key) {
+            return None;
+        }
         let signature = Signature::decode(&mut decoder).ok()?;
         if !decoder.is_finished() {
             return None;
@@ -113,7 +117,9 @@ pub fn armor(key: &[u8], signature: &[u8]) -> String {
 
 /// The key that the signature in the `tail` of an upgrade file names.
 pub fn signer(tail: &[u8]) -> Option<KeyId> {
-    Some(SshSignature::parse(tail.get(find(tail)?..)?, NAMESPACE).ok()?.key)
+    let start = find(tail)?;
+    let signature = SshSignature::parse(tail.get(start..)?, NAMESPACE).ok()?;
+    Some(signature.key)
 }
 
 /// The offset of the signature in the `tail` of a file.

@@ -36,12 +36,13 @@ impl UpgradeStatus {
         let spent = entries.iter().filter(|entry| entry.version < *running && entry.tries_left == Some(0));
         let was_tried = |version: &Version| baseline.is_some_and(|baseline| baseline.version == version.to_string());
         let older = spent.map(|entry| &entry.version).find(|version| was_tried(version));
-        let Some(failed) = rolled_back_from(entries, running).or(older).map(Version::to_string) else {
-            return UpgradeStatus::Good;
-        };
+        let Some(failed) = rolled_back_from(entries, running).or(older) else { return UpgradeStatus::Good };
 
-        let baseline = baseline.filter(|baseline| baseline.version == failed).cloned().unwrap_or_default();
-        UpgradeStatus::RolledBack(failed, baseline.reason())
+        let reason = match baseline {
+            Some(baseline) if was_tried(failed) => baseline.reason(),
+            _ => Baseline::default().reason(),
+        };
+        UpgradeStatus::RolledBack(failed.to_string(), reason)
     }
 
     /// The status if the boot loader has chosen `running` although `entries` has a newer image to boot.

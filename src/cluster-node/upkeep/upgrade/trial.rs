@@ -203,8 +203,10 @@ impl Trial {
 
     /// Whether a reboot has to wait, because a server has failed since the install and etcd now needs this one.
     fn awaits_spare(&mut self, elapsed: Duration, observation: Option<&Observation>) -> bool {
-        let before = self.expectation().filter(|it| it.server_program.is_some() && it.servers > 2);
-        let Some(quorum) = before.map(|it| it.servers / 2 + 1) else { return false };
+        let quorum = match self.expectation() {
+            Some(before) if before.server_program.is_some() && before.servers > 2 => before.servers / 2 + 1,
+            _ => return false,
+        };
         let Some(Observation::Enabled { servers, pods }) = observation else { return false };
         if *servers <= quorum {
             self.lacked_spare = Some(elapsed);
@@ -463,7 +465,9 @@ pub(super) mod tests {
         };
 
         let (second, end) = boot(&mut stored, 1000, health).unwrap();
-        assert_eq!([stored.kubernetes.is_none(), stored.failed.is_none()], [end == MarkGood; 2]);
+        let has_passed = end == MarkGood;
+        assert_eq!(stored.kubernetes.is_none(), has_passed);
+        assert_eq!(stored.failed.is_none(), has_passed);
         (second, stored.failed)
     }
 

@@ -83,11 +83,15 @@ impl Turn {
     /// Whether the turn may begin, by the `answers` of the members that have merged the coordinator's ledger. After
     /// that merge a machine begins no trial of cluster.yaml, and it answers as busy if it has begun one before.
     pub fn is_granted(&self, answers: &BTreeMap<String, Report>) -> bool {
-        let agrees = |ledger: &Ledger| {
-            ledger.open_attempt() == Some(&self.attempt) && !self.files.iter().any(|file| ledger.bars(&file.version))
-        };
-        self.witnesses.iter().all(|name| answers.get(name).and_then(|it| it.ledger.as_ref()).is_some_and(agrees))
-            && answers.iter().all(|(name, answer)| !answer.is_busy || self.excused.contains(name))
+        let ledger_of = |name: &String| answers.get(name).and_then(|answer| answer.ledger.as_ref());
+        let is_witnessed = self.witnesses.iter().all(|name| ledger_of(name).is_some_and(|it| self.agrees_with(it)));
+        let is_any_busy = answers.iter().any(|(name, answer)| answer.is_busy && !self.excused.contains(name));
+        is_witnessed && !is_any_busy
+    }
+
+    /// Whether `ledger` has this attempt open, and bars none of the files.
+    fn agrees_with(&self, ledger: &Ledger) -> bool {
+        ledger.open_attempt() == Some(&self.attempt) && !self.files.iter().any(|file| ledger.bars(&file.version))
     }
 }
 
@@ -249,6 +253,11 @@ fn trouble(state: &MemberState) -> Option<String> {
     }
 }
 
+/// The time that `times` has for the member `name`; `now` if it has none, or one in the future.
+fn first_seen(times: &BTreeMap<String, UnixTime>, name: &str, now: UnixTime) -> UnixTime {
+    times.get(name).map_or(now, |since| now.min(*since))
+}
+
 impl Troubles {
     /// Forgets what has happened in the last window.
     pub fn end_window(&mut self) {
@@ -267,15 +276,13 @@ impl Troubles {
 
     /// Updates the times. Returns whether every trouble has lasted too long to be that of a reboot.
     pub fn observe(&mut self, now: UnixTime, survey: Survey<'_>) -> bool {
-        // A member's entry keeps its earlier time, unless that lies in the future.
-        let entry = |times: &BTreeMap<String, UnixTime>, name: &String| {
-            (name.clone(), times.get(name).map_or(now, |since| now.min(*since)))
-        };
         self.containers.retain(|name| survey.members.iter().any(|(member, _)| member == name));
         let troubled = survey.members.iter().filter(|(_, state)| trouble(state).is_some());
-        self.since = troubled.map(|(name, _)| entry(&self.since, name)).collect();
+        self.since = troubled.map(|(name, _)| (name.clone(), first_seen(&self.since, name, now))).collect();
         let on_trial = survey.reports().filter(|(_, report)| report.on_trial || report.is_busy);
-        self.on_trial_since = on_trial.map(|(name, _)| entry(&self.on_trial_since, name)).collect();
+        self.on_trial_since =
+            on_trial.map(|(name, _)| (name.clone(), first_seen(&self.on_trial_since, name, now))).collect();
+
         if survey.reports().any(|(_, it)| it.is_server && !it.is_kubernetes_down && self.can_spare(survey, it)) {
             self.no_spare = None;
         }
@@ -305,8 +312,10 @@ impl Troubles {
 
         // A second try on a harmed machine would fail, and bar a release that may be good. The machine's own finding
         // has the remedy.
-        let retry = open.filter(|attempt| release.has(&attempt.version)).and_then(|it| survey.report(&it.node));
-        if retry.is_some_and(|report| report.fitness == Fitness::Harmed) {
+        if let Some(attempt) = open
+            && release.has(&attempt.version)
+            && survey.report(&attempt.node).is_some_and(|report| report.fitness == Fitness::Harmed)
+        {
             return Choice::Closed;
         }
 
@@ -382,13 +391,19 @@ impl Troubles {
             ));
         }
 
-        let cause = due().find_map(|(name, report)| {
-            if release.version_for(&report.architecture).is_none() {
-                return Some(format!("{name}: the channel has no file for {}; add one", report.architecture));
+        for (name, report) in due() {
+            let architecture = &report.architecture;
+            if release.version_for(architecture).is_none() {
+                return Choice::Blocked(format!("{name}: the channel has no file for {architecture}; add one"));
             }
-            Some(format!("{name}: {}", left_out.remove(name)?))
-        });
-        Choice::Blocked(cause.or(plan.err().map(|obstacle| obstacle.text)).unwrap_or_default())
+            if let Some(cause) = left_out.get(name) {
+                return Choice::Blocked(format!("{name}: {cause}"));
+            }
+        }
+        match plan {
+            Ok(_) => Choice::Blocked(String::new()),
+            Err(obstacle) => Choice::Blocked(obstacle.text),
+        }
     }
 
     /// Whether the wait for a spare server has begun, and none has been seen since.

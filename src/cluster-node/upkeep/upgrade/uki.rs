@@ -38,12 +38,14 @@ impl Parts {
 
 /// The section `.osrel`, if it is within the `start` of a UKI. It is the first after those of the stub.
 pub fn os_release(start: &[u8]) -> Option<&str> {
-    std::str::from_utf8(start.get(section(start, ".osrel")?)?).ok()
+    let range = section(start, ".osrel")?;
+    std::str::from_utf8(start.get(range)?).ok()
 }
 
 /// The kernel's command line, if it is within the `start` of a UKI. It follows `.osrel`.
 pub fn command_line(start: &[u8]) -> Option<String> {
-    let text = std::str::from_utf8(start.get(section(start, ".cmdline")?)?).ok()?;
+    let range = section(start, ".cmdline")?;
+    let text = std::str::from_utf8(start.get(range)?).ok()?;
     Some(text.trim_end_matches('\0').replace('\n', " "))
 }
 
@@ -72,7 +74,8 @@ fn section(file: &[u8], name: &str) -> Option<Range<usize>> {
 
 /// Reads the number of `length` bytes at `offset`.
 fn little_endian(bytes: &[u8], offset: usize, length: usize) -> Option<usize> {
-    Some(bytes.get(offset..)?.get(..length)?.iter().rfold(0, |value, byte| value << 8 | usize::from(*byte)))
+    let field = bytes.get(offset..)?.get(..length)?;
+    Some(field.iter().rfold(0, |value, byte| value << 8 | usize::from(*byte)))
 }
 
 #[cfg(test)]

@@ -60,8 +60,8 @@ impl Fetcher {
         let is_new = |origin: &Origin| !self.asked.contains(origin);
         let peer = facts.peers.iter().copied().map(Origin::Peer).find(is_new);
         let may_ask_source = facts.elapsed >= self.source_after && is_new(&Origin::Source);
-        let due_source = may_ask_source.then_some(Origin::Source);
-        let origin = if is_url { peer.or(due_source) } else { due_source.or(peer) };
+        let prefers_peer = is_url && peer.is_some();
+        let origin = if may_ask_source && !prefers_peer { Some(Origin::Source) } else { peer };
 
         if origin.is_none() && matches!(self.round, Round::Asking) {
             self.round = Round::Paused { until: facts.elapsed + self.next_pause };

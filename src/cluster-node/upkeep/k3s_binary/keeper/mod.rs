@@ -150,8 +150,10 @@ impl Keeper {
             return Action::Restart;
         }
 
-        if self.preparation.stage != Stage::Cleared {
-            self.trial = self.trial.take().and_then(|trial| self.advance_trial(trial, facts));
+        if self.preparation.stage != Stage::Cleared
+            && let Some(trial) = self.trial.take()
+        {
+            self.trial = self.advance_trial(trial, facts);
         }
         if !self.is_trial_stored() && self.timers.has_expired(Timer::Store, facts.elapsed) {
             return Action::StoreTrial;
@@ -218,7 +220,11 @@ impl Keeper {
 
     /// The next step of the switch to a stored binary; `None` if there is none, or it has to wait.
     fn switch_step(&mut self, facts: &Facts) -> Option<Action> {
-        let binary = self.pending(facts).filter(|binary| facts.stored.contains(binary) && facts.is_confirmed)?;
+        let binary = self.pending(facts)?;
+        if !facts.stored.contains(&binary) || !facts.is_confirmed {
+            return None;
+        }
+
         let has_failed = self.trial().is_some_and(|trial| trial.binary == binary && trial.phase != Phase::Running);
         if has_failed || self.is_trying(facts) || !self.timers.has_expired(Timer::Switch, facts.elapsed) {
             return None;

@@ -113,13 +113,19 @@ fn perform(keeper: &mut Keeper, facts: &mut Facts, action: Action, fault: Option
         Action::Uncordon => facts.must_uncordon = false,
         Action::Wait(pause) => {
             facts.elapsed += pause;
-            facts.starts += u32::from(facts.selected == Some(CRASHING));
+            if facts.selected == Some(CRASHING) {
+                facts.starts += 1;
+            }
         }
         Action::Exit => return false,
     }
 
     facts.keeps_restarting = facts.selected == Some(CRASHING) && !facts.must_restart;
-    keeper.record(action, fault.map_or(Ok(()), Err), facts.elapsed);
+    let result = match fault {
+        Some(fault) => Err(fault),
+        None => Ok(()),
+    };
+    keeper.record(action, result, facts.elapsed);
     true
 }
 
@@ -184,7 +190,9 @@ fn a_power_cut_at_any_step_loses_neither_the_trial_nor_the_way_back() {
         // The cut comes after this many steps.
         for _ in 0..steps {
             let action = keeper.next(&facts);
-            assert!(new == NEW || keeper.switch(&facts) != Switch::Done);
+            if new != NEW {
+                assert_ne!(keeper.switch(&facts), Switch::Done);
+            }
             perform(&mut keeper, &mut facts, action, None);
         }
 
@@ -276,9 +284,9 @@ fn the_servers_and_the_lease_postpone_a_switch() {
     for step in [Action::Judge(NEW), Action::TakeLease] {
         let mut keeper = Keeper::new(named(NEW));
         let mut facts = running();
-        assert!(
-            !run(&mut keeper, &mut facts, 999, |action| (action == step).then(unavailable)).contains(&Action::Drain)
-        );
+        let actions = run(&mut keeper, &mut facts, 999, |action| (action == step).then(unavailable));
+
+        assert!(!actions.contains(&Action::Drain), "{actions:?}");
         assert!(matches!(keeper.switch(&facts), Switch::Postponed(_)));
         assert_eq!(run(&mut keeper, &mut facts, 99, |_| None), SWITCH);
     }

@@ -189,8 +189,12 @@ impl Draft {
             return stop.warning(newest, &self.file);
         }
 
-        let here = history.pending().map(|_| "this machine".to_owned());
-        let machines = listed(here.into_iter().chain(view.undecided.iter().cloned()))?;
+        let mut undecided = view.undecided.clone();
+        if history.pending().is_some() {
+            undecided.insert(0, "this machine".to_owned());
+        }
+        let machines = listed(undecided.into_iter())?;
+
         let consequence = if self.file != *newest && tried_keys(newest.as_bytes(), self.file.as_bytes()).is_empty() {
             "only the SSH keys of this file are sure to take effect"
         } else {

@@ -96,10 +96,11 @@ impl Follower {
 
         contact.due = now + if report.phase == Phase::Idle { rest } else { WATCH_INTERVAL };
         let was_busy = contact.report.as_ref().is_some_and(|old| old.phase == Phase::Busy);
+        let is_busy = report.phase == Phase::Busy;
         // The time starts again when the peer enters or leaves the phase `Busy`.
         contact.busy_since = match report.phase {
             Phase::Idle => None,
-            phase if was_busy == (phase == Phase::Busy) => contact.busy_since.or(Some(now)),
+            _ if is_busy == was_busy => contact.busy_since.or(Some(now)),
             _ => Some(now),
         };
 
@@ -142,15 +143,15 @@ impl Follower {
             state.stored_shared(history.layer().cloned());
         }
 
-        self.follow_members(facts);
-        self.follow_basis(facts, history, state);
+        self.update_contacts(facts);
+        self.update_basis(facts, history, state);
         if let Some((peer, chain)) = self.fetched.take() {
             let refusal = history.accept(chain, facts.cluster, state.confirmed()).err();
             if let Some(contact) = self.contacts.get_mut(&peer) {
                 contact.refusal = refusal;
                 contact.is_judged = true;
             }
-            self.follow_basis(facts, history, state);
+            self.update_basis(facts, history, state);
         }
 
         state.follow_keys(history);
@@ -180,7 +181,7 @@ impl Follower {
         step
     }
 
-    fn follow_members(&mut self, facts: &Facts) {
+    fn update_contacts(&mut self, facts: &Facts) {
         self.contacts.retain(|id, _| facts.peers.contains_key(id));
         for (id, peer) in facts.peers {
             if !self.contacts.contains_key(id) {
@@ -198,7 +199,7 @@ impl Follower {
 
     /// If the [`Basis`] has changed, validates the peers' chains again, and polls all peers, which tells them of a new
     /// version.
-    fn follow_basis(&mut self, facts: &Facts, history: &History, state: &State) {
+    fn update_basis(&mut self, facts: &Facts, history: &History, state: &State) {
         let head = history.head();
         let trusted = history.trusted(state.confirmed());
         if let Some(old) = &self.basis
@@ -227,11 +228,8 @@ impl Follower {
             self.has_reports = false;
 
             // The newest version by a trusted key comes first: an older one may still list a key that was removed.
-            let is_trusted =
-                |head: &Link| self.basis.as_ref().is_some_and(|basis| basis.trusted.contains(&head.signer));
-            let rank = |head: &Link| (is_trusted(head) && head.is_authentic()).then_some(head.statement.serial);
             let new = self.contacts.iter().filter(|(_, contact)| is_new(contact));
-            let mut ranked: Vec<_> = new.map(|(id, contact)| (contact.head().and_then(rank), Reverse(id))).collect();
+            let mut ranked: Vec<_> = new.map(|(id, contact)| (self.trusted_serial(contact), Reverse(id))).collect();
             ranked.sort();
             self.to_fetch = ranked.into_iter().map(|(_, id)| id.0.clone()).collect();
         }
@@ -242,6 +240,13 @@ impl Follower {
             }
         }
         None
+    }
+
+    /// The serial of the peer's newest version, if a trusted key has signed it.
+    fn trusted_serial(&self, contact: &Contact) -> Option<u64> {
+        let head = contact.head()?;
+        let is_trusted = self.basis.as_ref()?.trusted.contains(&head.signer);
+        if is_trusted && head.is_authentic() { Some(head.statement.serial) } else { None }
     }
 
     fn living<'a>(&'a self, facts: &'a Facts) -> impl Iterator<Item = (&'a String, &'a Contact)> {
@@ -257,9 +262,12 @@ impl Follower {
     fn poll_or_wait(&mut self, facts: &Facts, until: Option<Time>) -> Step {
         // At most one poll in a second, even if a peer names a new version in each request.
         let earliest = self.polled.map_or(Time::ZERO, |at| at + Duration::from_secs(1));
-        match self.living(facts).map(|(_, contact)| contact.due.max(earliest)).min() {
-            Some(due) if due <= facts.now => self.poll(facts, |contact| contact.due <= facts.now),
-            due => Step::Wait(due.into_iter().chain(until).min().unwrap_or(facts.now + REST_INTERVAL)),
+        let next_poll = self.living(facts).map(|(_, contact)| contact.due.max(earliest)).min();
+        match (next_poll, until) {
+            (Some(due), _) if due <= facts.now => self.poll(facts, |contact| contact.due <= facts.now),
+            (Some(due), Some(until)) => Step::Wait(due.min(until)),
+            (Some(time), None) | (None, Some(time)) => Step::Wait(time),
+            (None, None) => Step::Wait(facts.now + REST_INTERVAL),
         }
     }
 

@@ -145,7 +145,7 @@ impl History {
 
     /// The newest version, if it has yet to be applied.
     pub fn pending(&self) -> Option<&Link> {
-        self.head().filter(|head| !self.is_repaired && Some(*head) != self.in_force())
+        if self.is_repaired || self.head() == self.in_force() { None } else { self.head() }
     }
 
     /// How often a trial of the pending version has begun.
@@ -266,7 +266,7 @@ impl History {
         let must_repeat = is_open && tried_keys(self.chain.file.as_bytes(), chain.file.as_bytes()).is_empty();
 
         self.chain = chain;
-        self.attempts = u32::from(must_repeat);
+        self.attempts = if must_repeat { 1 } else { 0 };
         self.is_repaired = false;
         self.stop.take_if(|stop| !stop.applies(&self.chain.links, &self.chain.file));
         self.outvoted = self.later_origin(own);
@@ -276,8 +276,11 @@ impl History {
 
     /// The chain with one more version.
     pub fn extended(&self, link: &Link, file: &str) -> Chain {
-        let kept = self.chain.links.iter().skip((self.chain.links.len() + 1).saturating_sub(MAX_LINKS));
-        Chain { links: kept.chain([link]).cloned().collect(), file: file.to_owned() }
+        let mut links = self.chain.links.clone();
+        links.push(link.clone());
+        let excess = links.len().saturating_sub(MAX_LINKS);
+        links.drain(..excess);
+        Chain { links, file: file.to_owned() }
     }
 
     /// Records that a trial of the pending version begins.
@@ -410,12 +413,12 @@ impl<'a> Offer<'a> {
     /// removed since, so the chain must also contain the `invited` version, or have an entry after it.
     fn as_first_chain(&self, invited: Option<&str>) -> Result<(), Refusal> {
         let entry = self.entries.last().ok_or_else(|| self.untrusted())?;
-        let is_recent = invited.is_none_or(|name| {
-            let serial = name.split('-').next().and_then(|serial| serial.parse::<u64>().ok());
-            self.links.iter().any(|link| link.full_name() == name)
-                || serial.is_some_and(|serial| entry.statement.serial > serial)
-        });
-        if is_recent { Ok(()) } else { Err(self.untrusted()) }
+        let Some(invited) = invited else { return Ok(()) };
+
+        let invited_serial = invited.split('-').next().and_then(|serial| serial.parse::<u64>().ok());
+        let has_invited = self.links.iter().any(|link| link.full_name() == invited);
+        let has_later_entry = invited_serial.is_some_and(|serial| entry.statement.serial > serial);
+        if has_invited || has_later_entry { Ok(()) } else { Err(self.untrusted()) }
     }
 
     /// Validates an offer that continues the head. The child of the head must be an entry: if a later entry were

@@ -50,7 +50,12 @@ impl SharedKeys {
     /// The node.yaml `own` with these keys; `None` if it has them, or cannot take them.
     pub fn replacing(&self, own: &[u8]) -> Option<Vec<u8>> {
         let has_them = |content: &[u8]| NodeYaml::parse(content).login.keys == self.lines;
-        if has_them(own) { None } else { shared_config::with_keys(own, &self.lines).filter(|edited| has_them(edited)) }
+        if has_them(own) {
+            return None;
+        }
+
+        let edited = shared_config::with_keys(own, &self.lines)?;
+        has_them(&edited).then_some(edited)
     }
 
     /// The node.yaml `own` with these keys and their origin; `None` if that changes nothing.

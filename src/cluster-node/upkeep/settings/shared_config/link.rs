@@ -158,13 +158,18 @@ impl Statement {
     /// The text that is signed.
     pub fn text(&self) -> String {
         let Written { cluster, serial, parent, ends, signers, file } = self.clone().into();
-        let lists: String = parent
-            .iter()
-            .map(|it| ("parent", it))
-            .chain(ends.iter().map(|it| ("ends", it)))
-            .chain(signers.iter().map(|it| ("signer", it)))
-            .map(|(name, value)| format!("{name} {value}\n"))
-            .collect();
+
+        let mut lists = String::new();
+        if let Some(parent) = parent {
+            lists += &format!("parent {parent}\n");
+        }
+        for ended in ends {
+            lists += &format!("ends {ended}\n");
+        }
+        for signer in signers {
+            lists += &format!("signer {signer}\n");
+        }
+
         format!("clusteros cluster.yaml 1\ncluster {cluster}\nserial {serial}\n{lists}sha256 {file}\n")
     }
 
@@ -217,7 +222,7 @@ impl Link {
 
         let has_valid_cluster =
             cluster.len() <= MAX_CLUSTER_ID_BYTES && cluster.bytes().all(|byte| byte.is_ascii_alphanumeric());
-        let has_valid_serial = *serial > 0 && parent.is_none() == (*serial == 1);
+        let has_valid_serial = if parent.is_some() { *serial > 1 } else { *serial == 1 };
         let is_within_limits = ends.len() + other_signers <= MAX_ENDED
             && signers.len() - other_signers <= MAX_SIGNERS
             && self.signature.0.len() as u64 <= MAX_SIGNATURE_BYTES;

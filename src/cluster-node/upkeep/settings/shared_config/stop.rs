@@ -28,7 +28,8 @@ pub struct Stop {
 
 fn digest_of_values(file: &str, keys: &[String]) -> Digest {
     let values = values(&NodeYaml::parse(file.as_bytes()));
-    digest_of(&serde_json::json!(Vec::from_iter(keys.iter().map(|key| values.get(key)))).to_string())
+    let selected = Vec::from_iter(keys.iter().map(|key| values.get(key)));
+    digest_of(&serde_json::json!(selected).to_string())
 }
 
 fn shortened(text: &str) -> String {

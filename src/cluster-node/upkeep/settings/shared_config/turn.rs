@@ -91,7 +91,7 @@ impl Turn {
         if let Some(checked_trial) = state.checked_trial.take() {
             self.wait = None;
             self.is_released = false;
-            return self.follow(checked_trial, facts.now, history, state);
+            return self.advance_trial(checked_trial, facts.now, history, state);
         }
 
         // The owner's command may have taken the lease for this trial, so it must be released afterwards.
@@ -222,7 +222,7 @@ impl Turn {
     }
 
     /// Examines the machine until the trial has a verdict.
-    fn follow(&mut self, mut trial: CheckedTrial, now: Time, history: &mut History, state: &mut State) -> Need {
+    fn advance_trial(&mut self, mut trial: CheckedTrial, now: Time, history: &mut History, state: &mut State) -> Need {
         let is_shared = matches!(trial.subject, Subject::Shared(_));
         let is_active = if is_shared { state.is_applied() } else { state.is_converged() };
         let mut examination = self.answers.examination.take();
@@ -281,10 +281,11 @@ fn conclude(
         (Subject::Shared(stop), Verdict::Bad(problem)) => {
             state.end_following();
             let stop = stop.because(&problem.text);
-            if !problem.may_be_external {
-                history.record_stop(&stop);
+            if problem.may_be_external {
+                return Some(Subject::Rollback(Some(stop)));
             }
-            Some(Subject::Rollback(problem.may_be_external.then_some(stop)))
+            history.record_stop(&stop);
+            Some(Subject::Rollback(None))
         }
         (Subject::Shared(_), Verdict::Postponed(cause)) => {
             let SharedTrial { link, layer, .. } = state.end_following()?;
@@ -302,8 +303,8 @@ fn conclude(
             }
             Some(Subject::Rollback(None))
         }
-        (Subject::Rollback(stop), Verdict::Good) => {
-            history.record_stop(&stop?);
+        (Subject::Rollback(Some(stop)), Verdict::Good) => {
+            history.record_stop(&stop);
             None
         }
         (Subject::Rollback(Some(_)), Verdict::Bad(problem)) => {
@@ -311,10 +312,9 @@ fn conclude(
             state.postpone(history.pending()?, now, format!("with and without it, {}", problem.text), awaited);
             None
         }
-        (Subject::Own(former), Verdict::Bad(problem)) => {
-            let next = former.is_some().then_some(Subject::Rollback(None));
+        (Subject::Own(Some(former)), Verdict::Bad(problem)) => {
             state.reject(former, &problem.text);
-            next
+            Some(Subject::Rollback(None))
         }
         (Subject::Own(_) | Subject::Rollback(_), _) => None,
     }
@@ -350,7 +350,10 @@ impl Plan {
         }
 
         let mut effects = difference.effects.clone();
-        effects.retain(|effect| restarts_k3s || !matches!(effect, Effect::K3s | Effect::K3sBinary));
+        if !restarts_k3s {
+            effects.remove(&Effect::K3s);
+            effects.remove(&Effect::K3sBinary);
+        }
         Assessment::Risky(effects)
     }
 }

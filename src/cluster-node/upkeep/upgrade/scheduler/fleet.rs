@@ -83,8 +83,16 @@ impl Fleet {
     /// The windows of the `keeper` and of all machines.
     pub fn windows(&self, keeper: Option<&Window>, now: UnixTime) -> Vec<Window> {
         let reported = BTreeSet::from_iter(self.0.values().filter_map(|machine| machine.window.as_ref()));
-        let others = reported.into_iter().filter_map(|own| own.resolve(keeper, now)).filter(|it| Some(it) != keeper);
-        keeper.cloned().into_iter().chain(others).collect()
+
+        let mut windows = Vec::from_iter(keeper.cloned());
+        for own in reported {
+            if let Some(window) = own.resolve(keeper, now)
+                && Some(&window) != keeper
+            {
+                windows.push(window);
+            }
+        }
+        windows
     }
 
     /// Whether any machine has reported a window.

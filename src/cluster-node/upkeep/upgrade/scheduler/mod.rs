@@ -167,7 +167,10 @@ pub struct Scheduler {
 
 /// The time `pause` after `last`. It is `now` if there is no `last`, or if a wrong clock has put `last` in the future.
 fn after(last: Option<UnixTime>, pause: Duration, now: UnixTime) -> UnixTime {
-    last.filter(|last| *last <= now).map_or(now, |last| last + pause)
+    match last {
+        Some(last) if last <= now => last + pause,
+        _ => now,
+    }
 }
 
 /// The message for an attempt that takes too long, and so blocks the rollout.
@@ -221,9 +224,11 @@ impl Scheduler {
         if !self.has_window(settings) {
             return None;
         }
-        let due = self.release(ledger).map(|release| release.due(settings.wait).max(earliest));
-        let window = due.and_then(|due| self.next_window(settings, now, due));
-        let in_window = due.zip(window).map(|(due, (start, _))| due.max(start + stagger));
+        let mut in_window = None;
+        if let Some(release) = self.release(ledger) {
+            let due = release.due(settings.wait).max(earliest);
+            in_window = self.next_window(settings, now, due).map(|(start, _)| due.max(start + stagger));
+        }
 
         // While the rollout waits for a spare server, there are also surveys between the windows, since a spare server
         // may come and go then. They stop early enough that the pause after one does not delay the next window.
@@ -322,12 +327,12 @@ impl Scheduler {
         };
         self.releases.retain(|release| !is_barred && is_listed(release));
 
-        self.barred =
-            is_barred.then(|| Release { files: index.iter().map(|it| it.claim.clone()).collect(), seen: None });
-
         if is_barred {
+            self.barred = Some(Release { files: index.iter().map(|it| it.claim.clone()).collect(), seen: None });
             return Ok(Vec::new());
         }
+        self.barred = None;
+
         if index.is_empty()
             && let Some(architecture) = self.fleet.architectures().next()
         {
@@ -372,13 +377,16 @@ impl Scheduler {
         self.doubtful_polls = if now.is_set { 0 } else { self.doubtful_polls.saturating_add(1) };
         if now.is_trusted() {
             // Sets the times that are missing, and corrects those that a wrong clock has put in the future.
-            for time in self.releases.iter_mut().map(|release| &mut release.seen).chain([&mut self.news_at]) {
-                *time = Some(time.map_or(now.unix, |at| at.min(now.unix)));
+            let corrected = |time: Option<UnixTime>| time.unwrap_or(now.unix).min(now.unix);
+            for release in &mut self.releases {
+                release.seen = Some(corrected(release.seen));
             }
+            self.news_at = Some(corrected(self.news_at));
         }
         self.time_lags(now, ledger);
 
-        if ledger.open_attempt().is_none() && !self.release(ledger).is_some_and(|release| self.fleet.lacks(release)) {
+        let is_release_wanted = self.release(ledger).is_some_and(|release| self.fleet.lacks(release));
+        if ledger.open_attempt().is_none() && !is_release_wanted {
             self.blocked = None;
         }
     }
@@ -421,7 +429,7 @@ impl Scheduler {
 
         let is_member = |(_, state): &&(String, MemberState)| *state != MemberState::Stranger;
         self.fleet.retain(|name| survey.members.iter().filter(is_member).any(|(member, _)| member == name));
-        let open = self.follow_attempt(survey, ledger);
+        let open = self.settle_attempt(survey, ledger);
         self.time_lags(now, ledger);
 
         // Without a window, only the owner's commands make attempts.
@@ -436,7 +444,9 @@ impl Scheduler {
         }
 
         let release = self.release(ledger).filter(|it| it.due(settings.wait).max(start) <= now.unix).cloned();
-        if open.as_ref().is_some_and(|attempt| self.awaits(now.unix, survey, attempt, release.as_ref(), ledger)) {
+        if let Some(attempt) = &open
+            && self.awaits(now.unix, survey, attempt, release.as_ref(), ledger)
+        {
             self.troubles.observe(now.unix, survey);
             return None;
         }
@@ -556,7 +566,7 @@ impl Scheduler {
     }
 
     /// Settles the last attempt if `survey` shows its result. Returns an attempt that is still open.
-    fn follow_attempt(&mut self, survey: Survey<'_>, ledger: &mut Ledger) -> Option<Attempt> {
+    fn settle_attempt(&mut self, survey: Survey<'_>, ledger: &mut Ledger) -> Option<Attempt> {
         let mut has_gone_back = false;
         if let Some(attempt) = ledger.open_attempt().cloned() {
             let reports_rollback = survey.standing(&attempt).and_then(Standing::excused).is_some();
@@ -585,7 +595,9 @@ impl Scheduler {
         // Two coordinators may have left different attempts with one serial.
         let ledgers = survey.reports().filter_map(|(_, report)| report.ledger.as_ref());
         let others = ledgers.filter(|other| other.serial() == ledger.serial() && other.attempt() != ledger.attempt());
-        others.chain([&*ledger]).filter_map(Ledger::open_attempt).find(|it| !survey.settles(it)).cloned()
+        let mut open: Vec<&Attempt> = others.filter_map(Ledger::open_attempt).collect();
+        open.extend(ledger.open_attempt());
+        open.into_iter().find(|it| !survey.settles(it)).cloned()
     }
 
     pub fn turn_ended(&mut self, turn: &Turn, result: base::Result<()>) {

@@ -96,7 +96,10 @@ impl Scheduler {
 
     fn channel_fault(&self) -> Option<Finding> {
         // The age is that at the last poll: a machine that was off knows nothing of the time since.
-        let days = self.polled_at.zip(self.news_at).map_or(0, |(polled, news)| polled.since(news).as_secs() / 86_400);
+        let days = match (self.polled_at, self.news_at) {
+            (Some(polled), Some(news)) => polled.since(news).as_secs() / 86_400,
+            _ => 0,
+        };
         match &self.failure {
             Some(failure) if failure.last.since(failure.since) >= MAX_FAILING => {
                 Some(failure.finding(Severity::Warning))
@@ -151,7 +154,8 @@ impl Scheduler {
 
     /// What keeps the machines from beginning in their window.
     fn obstacle(&self, ledger: &Ledger) -> Option<Finding> {
-        let is_awaited = !matches!(self.rollout(ledger), None | Some((_, Rollout::Done(_) | Rollout::Barred)));
+        let is_awaited =
+            matches!(self.rollout(ledger), Some((_, Rollout::Waiting(_) | Rollout::Trying(_) | Rollout::Suspended(_))));
         let (key, message) = match &self.blocked {
             _ if self.doubtful_polls > MAX_UNSET_CLOCK_POLLS => {
                 ("clock", "upgrades are blocked, because the clock may be wrong; check the time server")
