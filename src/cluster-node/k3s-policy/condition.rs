@@ -99,7 +99,10 @@ impl Condition {
     /// The error if the node should run pods, and is not known to be able to.
     pub fn problem(&self) -> Option<String> {
         let runs_pods = self.ready == Some(true) && self.pressure.is_empty();
-        (!runs_pods && !self.off && !self.is_first_start).then(|| self.text())
+        if runs_pods || self.off || self.is_first_start {
+            return None;
+        }
+        Some(self.text())
     }
 
     /// [`Condition::problem`] as a finding. If no server runs the API, the finding is cluster-wide, since all agents

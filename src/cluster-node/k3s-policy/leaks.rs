@@ -34,10 +34,16 @@ impl Leaks {
     /// Adds the new identities of `expelled`. `token` is the one in use.
     pub fn update(&mut self, expelled: &Expelled, removals: &Record, token: &Token) {
         for node in expelled.iter() {
+            if self.0.contains_key(&node.node_id) {
+                continue;
+            }
+
             let stage = removals.of(&node.node_id).map(|removal| removal.stage);
-            let is_orderly = matches!(stage, Some(Stage::Drained | Stage::Deleting | Stage::Done));
-            let leak = || (!is_orderly).then(|| Leak { name: node.name.clone(), token_digest: digest(token) });
-            self.0.entry(node.node_id.clone()).or_insert_with(leak);
+            let leak = match stage {
+                Some(Stage::Drained | Stage::Deleting | Stage::Done) => None,
+                _ => Some(Leak { name: node.name.clone(), token_digest: digest(token) }),
+            };
+            self.0.insert(node.node_id.clone(), leak);
         }
     }
 

@@ -98,9 +98,15 @@ pub fn choose(shown: &[(Ipv4Addr, bool)], kept: Option<Ipv4Addr>, gone: &[Ipv4Ad
     }
 
     let answering = shown.iter().filter(|(_, answers)| *answers).map(|(address, _)| *address);
-    let silent =
-        shown.iter().filter(|(address, answers)| !*answers && !gone.contains(address)).map(|(address, _)| *address);
-    answering.min().or(kept).or_else(|| silent.min())
+    if let Some(smallest) = answering.min() {
+        return Some(smallest);
+    }
+    if kept.is_some() {
+        return kept;
+    }
+
+    let silent = shown.iter().map(|(address, _)| *address);
+    silent.filter(|address| !gone.contains(address)).min()
 }
 
 #[cfg(test)]

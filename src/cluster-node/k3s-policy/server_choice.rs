@@ -100,8 +100,13 @@ pub struct Outage {
 impl Outage {
     /// Records the result of a request. Returns whether the node should look for another server.
     pub fn is_long(&mut self, has_reached: bool, now: Time) -> bool {
-        self.since = if has_reached { None } else { self.since.or(Some(now)) };
-        self.since.is_some_and(|since| now >= since + OUTAGE_TIMEOUT)
+        if has_reached {
+            self.since = None;
+            return false;
+        }
+
+        let since = *self.since.get_or_insert(now);
+        now >= since + OUTAGE_TIMEOUT
     }
 }
 

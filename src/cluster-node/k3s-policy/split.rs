@@ -64,12 +64,16 @@ fn servers_outside(home: &Authority, living: &[(Ipv4Addr, Option<Authority>)]) -
 /// The finding of the server `name` if the server `other` belongs to another cluster. The text is the same on both
 /// servers.
 pub fn finding((name, own): (&str, &Authority), (other, theirs): (&str, &Authority)) -> Option<Finding> {
+    if own.is_same(theirs) {
+        return None;
+    }
+
     let (older, newer) = if (own.created, name) < (theirs.created, other) { (name, other) } else { (other, name) };
     let text = format!("this mesh has two Kubernetes clusters: that of {newer} is newer than that of {older}");
     let remedy = "give up one of them, usually the newer; on each of its servers, type: initctl stop k3s-pods --wait \
                   && cd /var/lib/rancher/k3s && mv server/db server/tls server/cred agent/server-ca.crt \
                   $(mktemp -d -p .); then on each: initctl start k3s-pods";
-    (!own.is_same(theirs)).then(|| Finding::warning(Kind::K3s, "split", text, remedy).cluster_wide())
+    Some(Finding::warning(Kind::K3s, "split", text, remedy).cluster_wide())
 }
 
 #[cfg(test)]

@@ -237,19 +237,16 @@ fn judge_version(change: &Transition, old: Version, new: Version) -> Result<(), 
     }
 
     let text = |cause: &str, remedy: &str| format!("k3s {new} {cause}; {remedy}, or add {name} to k3s.ignore");
+    let refusal = |key: &'static str, cause: &str, remedy: &str| Refusal { key, message: text(cause, remedy) };
+    let skip = format!("skips a minor version, because this node last ran {old}");
+    let skips_minor = |remedy: &str| refusal("k3s-skips-a-minor-version-because-this-node-last-ran", &skip, remedy);
+    let too_new = |server: Version| format!("is too new for a server that runs {server}");
+    let servers_first = |server: Version| Objection::ServersFirst(text(&too_new(server), "upgrade each server first"));
     let upgrade_to_newest = |minor: u32| format!("first upgrade to the newest k3s 1.{minor}");
+
     let next = old.minor.saturating_add(1);
     let etcd_step = ETCD_STEPS.iter().find(|step| step.first.minor == old.minor);
     let lacks_etcd_step = |version: Version| etcd_step.is_some_and(|step| version < step.first);
-    let refusal = |key: &'static str, cause: &str, remedy: &str| Refusal { key, message: text(cause, remedy) };
-    let skips_minor = |remedy: &str| {
-        let cause = format!("skips a minor version, because this node last ran {old}");
-        refusal("k3s-skips-a-minor-version-because-this-node-last-ran", &cause, remedy)
-    };
-    let servers_first = |server: Version| {
-        let cause = format!("is too new for a server that runs {server}");
-        Objection::ServersFirst(text(&cause, "upgrade each server first"))
-    };
 
     // An agent has no data that a version could convert, so it may go back, and may catch up in one step.
     let objection = match (change.role, change.oldest_server) {

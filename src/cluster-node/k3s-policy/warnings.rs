@@ -83,12 +83,18 @@ pub fn of(objects: &Objects, members: &Members, ports: &[OwnPort]) -> Vec<Findin
 /// The pods that the warnings need to read: those on dead nodes, and those covered by a PodDisruptionBudget that allows
 /// no eviction at present.
 pub fn suspects(objects: &Objects, members: &Members) -> Focus {
-    let dead = objects.nodes.iter().filter(|node| members.has_lost(node));
-    let closed = objects.budgets.iter().filter(|budget| budget.status.disruptions_allowed == 0);
-    let covered = closed.filter_map(|Budget { metadata, spec, .. }| {
-        Some(Selection::Labelled(metadata.namespace.clone(), spec.selector.as_ref()?.match_labels.clone()))
-    });
-    dead.map(|node| Selection::Node(node.name().to_owned())).chain(covered).collect()
+    let mut focus = Focus::new();
+    for node in objects.nodes.iter().filter(|node| members.has_lost(node)) {
+        focus.insert(Selection::Node(node.name().to_owned()));
+    }
+    for Budget { metadata, spec, status } in &objects.budgets {
+        if status.disruptions_allowed == 0
+            && let Some(selector) = &spec.selector
+        {
+            focus.insert(Selection::Labelled(metadata.namespace.clone(), selector.match_labels.clone()));
+        }
+    }
+    focus
 }
 
 /// The pods that ask for one of `ports`.
@@ -153,9 +159,9 @@ fn waiting_pods(node: &Node, pods: &[Pod], members: &Members) -> Option<String> 
 /// Whether Kubernetes cannot replace `pod` while its node is dead.
 fn waits_for_its_node(pod: &Pod) -> bool {
     // A volume that is attached to the dead node also holds up the replacement of a Deployment's pod.
-    pod.is_controlled_by("StatefulSet")
-        || (pod.is_controlled_by("ReplicaSet") && pod.claims().next().is_some())
-        || (pod.has_data() && !pod.is_finished() && !pod.belongs_to_node())
+    let is_replica_with_claim = pod.is_controlled_by("ReplicaSet") && pod.claims().next().is_some();
+    let may_write_data = pod.has_data() && !pod.is_finished() && !pod.belongs_to_node();
+    pod.is_controlled_by("StatefulSet") || is_replica_with_claim || may_write_data
 }
 
 fn still_out_of_service(node: &Node) -> Option<String> {
@@ -207,8 +213,10 @@ fn claimed_port(objects: &Objects, members: &Members, own: &OwnPort) -> Option<S
 
     let service_names = services.map(|service| format!("Service {}", service.metadata.qualified_name()));
     let all: Vec<String> = service_names.chain(pods.map(|pod| format!("pod {}", pod.name()))).collect();
-    (!all.is_empty())
-        .then(|| format!("the nodes need {protocol} port {number} for {user}; choose another port for {}", names(&all)))
+    if all.is_empty() {
+        return None;
+    }
+    Some(format!("the nodes need {protocol} port {number} for {user}; choose another port for {}", names(&all)))
 }
 
 /// The PodDisruptionBudgets that allow no eviction even if all their pods are healthy. A budget that covers only the

@@ -156,11 +156,12 @@ impl Addons {
     fn unconfigured(&self, name: &str) -> Option<&Deployment> {
         let deployment = self.deployments.iter().find(|it| it.metadata.name == name)?;
         let mut targets = self.autoscalers.iter().map(|it| &it.spec.scale_target_ref);
-        let is_configured =
-            is_set_by_owner(&deployment.metadata, |it| it.replicas.is_some() || it.template.spec.is_some())
-                || targets.any(|target| target.kind == "Deployment" && target.name == name)
-                || template(deployment).has_data();
-        (!is_configured).then_some(deployment)
+        let is_edited = is_set_by_owner(&deployment.metadata, |it| it.replicas.is_some() || it.template.spec.is_some());
+        let is_autoscaled = targets.any(|target| target.kind == "Deployment" && target.name == name);
+        if is_edited || is_autoscaled || template(deployment).has_data() {
+            return None;
+        }
+        Some(deployment)
     }
 }
 
@@ -218,7 +219,11 @@ fn separate(deployment: &Deployment, view: &View, since_change: Duration) -> Opt
     let running = || view.pods.iter().filter(|pod| !pod.is_finished());
     let replicas = running().filter(|pod| placement::matches(&deployment.spec.selector, &pod.metadata.labels));
     let [stays, moves] = Vec::from_iter(replicas)[..] else { return None };
-    let node = view.node_of(moves).filter(|node| view.takes_pods(node) && node.name() == stays.spec.node_name)?;
+    let node = view.node_of(moves)?;
+    let share_node = node.name() == stays.spec.node_name;
+    if !share_node || !view.takes_pods(node) {
+        return None;
+    }
 
     let placed: Vec<Placed<'_>> = running().filter_map(|pod| Some((pod, view.node_of(pod)?))).collect();
     let mut others = view.nodes.iter().filter(|other| other.name() != node.name() && view.takes_pods(other));

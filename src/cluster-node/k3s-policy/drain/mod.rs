@@ -413,7 +413,8 @@ impl Drain {
         let is_late = now + POLL_INTERVAL >= self.within;
         let is_awaited = |pod: &&Pod| is_late || pod.is_controlled_by("StatefulSet");
         if self.residents().filter(is_awaited).any(|pod| self.is_stopping(pod, now)) {
-            self.deadline = self.deadline.max(now + REPLACEMENT_TIMEOUT).min(self.limit);
+            let postponed = self.deadline.max(now + REPLACEMENT_TIMEOUT);
+            self.deadline = postponed.min(self.limit);
         }
     }
 
@@ -513,10 +514,7 @@ impl Drain {
     /// The fate of each removed pod. A replacement counts for one pod only.
     fn replacements(&self) -> Vec<(&Tracked, Fate)> {
         let runs = |pod: &Pod| pod.is_serving() || pod.status.phase == "Succeeded";
-        let is_candidate = |pod: &&Pod| {
-            self.is_new(pod) && self.is_on_target(pod) && !pod.is_terminating() && pod.status.phase != "Failed"
-        };
-        let mut new: Vec<&Pod> = self.view.pods.iter().filter(is_candidate).collect();
+        let mut new: Vec<&Pod> = self.view.pods.iter().filter(|pod| self.may_be_replacement(pod)).collect();
         // Running replacements are assigned first, and to the pods that were expected to move.
         new.sort_by_key(|pod| !runs(pod));
         let mut removed: Vec<&Tracked> = self.removed().collect();
@@ -524,16 +522,21 @@ impl Drain {
 
         let mut fates = Vec::new();
         for tracked in removed {
-            let replacement = new.iter().position(|pod| pod.is_sibling(&tracked.pod)).map(|at| new.remove(at));
-            let fate = match replacement {
-                Some(pod) if runs(pod) => Fate::Moved,
-                Some(_) => Fate::Starting,
+            let fate = match new.iter().position(|pod| pod.is_sibling(&tracked.pod)) {
+                Some(index) => {
+                    let replacement = new.remove(index);
+                    if runs(replacement) { Fate::Moved } else { Fate::Starting }
+                }
                 None if self.view.has_all_pods => Fate::Waiting,
                 None => Fate::Evicted,
             };
             fates.push((tracked, fate));
         }
         fates
+    }
+
+    fn may_be_replacement(&self, pod: &Pod) -> bool {
+        self.is_new(pod) && self.is_on_target(pod) && !pod.is_terminating() && pod.status.phase != "Failed"
     }
 
     /// Whether a replacement is still expected. The drain waits for it, because this node may be the only server. After

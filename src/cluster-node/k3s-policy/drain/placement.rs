@@ -106,19 +106,30 @@ fn requests(pod: &Pod) -> BTreeMap<&str, u128> {
 /// Parses a quantity such as `250m`, `1536Mi` or `1e3` into thousandths of its unit. The API writes quantities without
 /// a decimal point.
 pub(crate) fn thousandths(quantity: &str) -> u128 {
-    let (digits, suffix) = quantity.split_at(quantity.find(|c: char| !c.is_ascii_digit()).unwrap_or(quantity.len()));
-    // The position of a suffix in its list is its power of 1024 or of 1000.
-    let position = |suffixes: [&'static str; 7]| suffixes.into_iter().zip(0..).find(|(known, _)| *known == suffix);
-    let factor = if let Some((_, power)) = position(["", "Ki", "Mi", "Gi", "Ti", "Pi", "Ei"]) {
-        1000 * 1024_u128.pow(power)
-    } else if let Some((_, power)) = position(["m", "", "k", "M", "G", "T", "P"]) {
-        1000_u128.pow(power)
-    } else {
-        let power = suffix.strip_prefix('e').and_then(|power| power.parse::<u32>().ok());
-        power.map_or(0, |power| 1000 * 10_u128.pow(power.min(18)))
-    };
+    let digit_count = quantity.find(|c: char| !c.is_ascii_digit()).unwrap_or(quantity.len());
+    let (digits, suffix) = quantity.split_at(digit_count);
+    let number = digits.parse::<u128>().unwrap_or(0);
+
     // The limit keeps sums from overflowing.
-    digits.parse::<u128>().unwrap_or(0).saturating_mul(factor).min(1 << 96)
+    number.saturating_mul(thousandths_of_suffix(suffix)).min(1 << 96)
+}
+
+/// The thousandths in a quantity of 1 with this suffix; 0 if the suffix is unknown.
+fn thousandths_of_suffix(suffix: &str) -> u128 {
+    for (power, binary) in (0..).zip(["", "Ki", "Mi", "Gi", "Ti", "Pi", "Ei"]) {
+        if suffix == binary {
+            return 1000 * 1024_u128.pow(power);
+        }
+    }
+    for (power, decimal) in (0..).zip(["m", "", "k", "M", "G", "T", "P"]) {
+        if suffix == decimal {
+            return 1000_u128.pow(power);
+        }
+    }
+
+    let Some(exponent) = suffix.strip_prefix('e') else { return 0 };
+    let Ok(power) = exponent.parse::<u32>() else { return 0 };
+    1000 * 10_u128.pow(power.min(18))
 }
 
 fn meets_pod_affinity(pod: &Pod, node: &Node, placed: &[Placed<'_>]) -> bool {

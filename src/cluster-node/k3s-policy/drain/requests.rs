@@ -112,12 +112,16 @@ pub fn jobs() -> Request {
 /// Removes the `NoExecute` taint `key` from `node`. The request fails if the taint's position has changed since the
 /// node was read.
 pub fn untaint(node: &Node, key: &str) -> Request {
-    let indices = node.spec.taints.iter().enumerate().rev().filter(|(_, it)| it.key == key && it.effect == "NoExecute");
-    let operations = indices.flat_map(|(index, _)| {
-        let path = format!("/spec/taints/{index}");
-        [json!({"op": "test", "path": format!("{path}/key"), "value": key}), json!({"op": "remove", "path": path})]
-    });
-    Request::patch(Patch::Json, &node_path(node.name()), operations.collect())
+    let mut operations = Vec::new();
+    // The last taint goes first, so that a removal does not shift the indices of the others.
+    for (index, taint) in node.spec.taints.iter().enumerate().rev() {
+        if taint.key == key && taint.effect == "NoExecute" {
+            let path = format!("/spec/taints/{index}");
+            operations.push(json!({"op": "test", "path": format!("{path}/key"), "value": key}));
+            operations.push(json!({"op": "remove", "path": path}));
+        }
+    }
+    Request::patch(Patch::Json, &node_path(node.name()), operations.into())
 }
 
 /// Marks a pod as not ready. It is a patch, so it does not conflict with the same request of another server, and

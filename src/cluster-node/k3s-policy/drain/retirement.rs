@@ -61,12 +61,14 @@ pub fn volumes() -> Request {
 
 /// The `volumes` and the host paths whose data is on the nodes `leaving`, which run `pods`.
 pub fn lost_volumes(volumes: &[Volume], leaving: &[&Node], staying: &[&Node], pods: &[Pod]) -> Vec<LocalVolume> {
-    let lost = volumes.iter().filter_map(|volume| lost_volume(volume, leaving, staying, pods));
-    let directories = pods.iter().filter(|pod| !pod.belongs_to_node() && !pod.is_finished()).filter_map(|pod| {
-        let path = Some(pod.writable_host_path()?.to_owned());
-        Some(LocalVolume { name: format!("hostPath of {}", pod.name()), claim: None, path })
-    });
-    lost.chain(directories).collect()
+    let mut lost: Vec<_> = volumes.iter().filter_map(|volume| lost_volume(volume, leaving, staying, pods)).collect();
+    for pod in pods.iter().filter(|pod| !pod.belongs_to_node() && !pod.is_finished()) {
+        if let Some(path) = pod.writable_host_path() {
+            let name = format!("hostPath of {}", pod.name());
+            lost.push(LocalVolume { name, claim: None, path: Some(path.to_owned()) });
+        }
+    }
+    lost
 }
 
 /// `None` unless the data of `volume` is on one of the nodes `leaving`, which run `pods`.

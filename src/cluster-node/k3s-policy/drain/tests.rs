@@ -185,9 +185,14 @@ impl World {
         let target = self.nodes.iter().position(|state| *state == State::Up);
         assert!(target.is_some(), "no node can take {removal:?} in {self:?}");
 
-        self.deletions += usize::from(removal.method == Method::Delete);
-        self.pods[uid].gone_at =
-            Some(now + app.stop_time.min(removal.grace_period.map_or(u64::MAX, |it| it.as_secs())));
+        if removal.method == Method::Delete {
+            self.deletions += 1;
+        }
+        let stop_time = match removal.grace_period {
+            Some(grace_period) => app.stop_time.min(grace_period.as_secs()),
+            None => app.stop_time,
+        };
+        self.pods[uid].gone_at = Some(now + stop_time);
         let node = if matches!(app.kind, Kind::Plain | Kind::Stateful | Kind::SharedClaim) { target } else { None };
         self.pods.push(Pod { app: number, node, ready_at: now + app.start_time, gone_at: None });
 
@@ -204,7 +209,8 @@ impl World {
     fn write(&mut self, write: impl FnOnce(&mut World) -> Result<(), api::Error>) -> Result<(), api::Error> {
         let is_performed = !self.outage.contains(&self.now) || self.now == self.outage.start;
         let result = if is_performed { write(self) } else { Ok(()) };
-        self.answer(()).and(result)
+        self.answer(())?;
+        result
     }
 
     fn answer<T>(&self, value: T) -> Result<T, api::Error> {
@@ -438,7 +444,9 @@ fn random_world(rng: &mut SplitMix64) -> World {
     let others: Vec<State> = (0..=rng.below(2)).map(|_| states[rng.below(states.len())]).collect();
     let mut world = World::new(&others, &[]);
     for number in 0..=rng.below(4) {
-        let [start_time, stop_time] = [(); 2].map(|()| [1, 3, 15, 100][rng.below(4)]);
+        let times = [1, 3, 15, 100];
+        let start_time = times[rng.below(times.len())];
+        let stop_time = times[rng.below(times.len())];
         world.apps.push(App {
             kind: kinds[rng.below(kinds.len())],
             min_available: rng.below(3),
@@ -500,8 +508,12 @@ fn random_drains_keep_their_promises() {
             }
         }
 
-        moved += usize::from(fates(&outcome).contains(&Fate::Moved));
-        failed += usize::from(outcome.error.is_some());
+        if fates(&outcome).contains(&Fate::Moved) {
+            moved += 1;
+        }
+        if outcome.error.is_some() {
+            failed += 1;
+        }
     }
 
     // The seeds cover both outcomes often enough.

@@ -33,7 +33,11 @@ pub struct Epoch(u64);
 impl Epoch {
     /// The epoch of a new restore. It follows all `known` ones even if the clock is behind.
     pub fn new(unix_secs: u64, random: u16, known: impl Iterator<Item = Epoch>) -> Epoch {
-        let secs = known.map(|epoch| (epoch.0 >> RANDOM_BITS) + 1).fold(unix_secs, u64::max);
+        let mut secs = unix_secs;
+        for epoch in known {
+            let known_secs = epoch.0 >> RANDOM_BITS;
+            secs = secs.max(known_secs + 1);
+        }
         Epoch((secs << RANDOM_BITS) | u64::from(random & RANDOM_MASK))
     }
 }
@@ -187,9 +191,15 @@ pub enum Step {
 impl View {
     /// The restore that this server announces.
     pub fn announcement(&self) -> Option<Mark> {
+        if let Some(intent) = self.open_intent() {
+            return Some(intent.mark);
+        }
+        if self.history.awaited.is_some() {
+            return None;
+        }
+
         // Data that was replaced by hand is not the restored data any more.
-        let current = self.history.current.filter(|mark| mark.after == self.cluster && self.history.awaited.is_none());
-        self.open_intent().map(|intent| intent.mark).or(current)
+        self.history.current.filter(|mark| mark.after == self.cluster)
     }
 
     /// The intent, unless its outcome is recorded.
@@ -205,8 +215,9 @@ impl View {
     /// All epochs that this node knows.
     pub fn epochs(&self) -> impl Iterator<Item = Epoch> {
         let failed = self.history.failed.as_ref().map(|(epoch, _)| *epoch);
-        let shown = self.servers.iter().filter_map(|server| Some(server.mark?.epoch));
-        shown.chain(self.current()).chain(self.history.awaited).chain(failed)
+        let own = [self.current(), self.history.awaited, failed];
+        let announced = self.servers.iter().filter_map(|server| Some(server.mark?.epoch));
+        announced.chain(own.into_iter().flatten())
     }
 
     /// The latest restore that this node has yet to follow, and a server that announces it.
@@ -252,7 +263,9 @@ impl View {
     }
 
     fn step_of(&self, intent: &Intent) -> Step {
-        if let Some((server, _)) = self.newer().filter(|(_, mark)| mark.epoch > intent.mark.epoch) {
+        if let Some((server, mark)) = self.newer()
+            && mark.epoch > intent.mark.epoch
+        {
             return Step::GiveUp(format!("{} has begun a later restore", server.name));
         }
         if let Some(cause) = intent.failures.get(usize::from(MAX_FAILURES) - 1) {
@@ -277,9 +290,11 @@ impl View {
     /// The restore after which k3s on this agent has to restart: every server that is alive has followed it. Before
     /// that, the agent could connect to the old cluster again.
     pub fn completed(&self) -> Option<Mark> {
-        let mark = self.servers.first()?.mark.filter(|mark| mark.after.is_some())?;
+        let mark = self.servers.first()?.mark?;
+        let has_succeeded = mark.after.is_some();
         let is_new = Some(mark.epoch) > self.current();
-        (is_new && self.servers.iter().all(|server| server.mark == Some(mark))).then_some(mark)
+        let have_all_followed = self.servers.iter().all(|server| server.mark == Some(mark));
+        (has_succeeded && is_new && have_all_followed).then_some(mark)
     }
 
     /// The warning for the status of this server.
@@ -288,12 +303,12 @@ impl View {
             return Some("this server is restoring etcd; 'initctl status k3s' shows the step".to_owned());
         }
 
-        match (self.step(), &self.history.failed) {
-            (Step::Hold(why), _) => Some(format!("k3s waits: {why}")),
-            (Step::Follow(server, _), _) => {
+        match self.step() {
+            Step::Hold(why) => Some(format!("k3s waits: {why}")),
+            Step::Follow(server, _) => {
                 Some(format!("k3s waits for the restored etcd on {}; see 'initctl status k3s' there", server.name))
             }
-            (Step::Start, _) => {
+            Step::Start => {
                 let server = self.servers.iter().find(|server| self.has_foreign_restore(server))?;
                 Some(format!(
                     "{} has restored another Kubernetes cluster than that of this server; to keep only that one, \

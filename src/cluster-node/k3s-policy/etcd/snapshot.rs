@@ -59,7 +59,8 @@ impl Verifier {
 
     /// Takes the next piece.
     pub fn update(&mut self, piece: &[u8]) {
-        self.head.extend(piece.iter().take(MAGIC_OFFSET + MAGIC.len() - self.head.len()));
+        let missing_head_bytes = MAGIC_OFFSET + MAGIC.len() - self.head.len();
+        self.head.extend(piece.iter().take(missing_head_bytes));
         self.tail.extend_from_slice(piece);
         self.has_key = self.has_key || self.tail.windows(self.key.len()).any(|part| part == self.key);
 

@@ -33,11 +33,15 @@ pub(super) fn failure(cron: &Workload, jobs: &[Job]) -> Option<Cause> {
         });
     };
 
+    if outcome.kind != "Failed" {
+        return None;
+    }
+
     let name = &job.metadata.name;
     // The logs can be read only if Kubernetes has kept the failed pods, which it does in this case.
     let has_pods = outcome.reason == "BackoffLimitExceeded" && template.template.spec.restart_policy == "Never";
     let command = if has_pods { format!("logs -l job-name={name}") } else { format!("describe job {name}") };
-    (outcome.kind == "Failed").then(|| Cause { text: outcome.reason.clone(), command })
+    Some(Cause { text: outcome.reason.clone(), command })
 }
 
 /// The condition with which `job` has finished; `None` while it runs.

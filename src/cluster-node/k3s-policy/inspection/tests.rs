@@ -155,7 +155,10 @@ fn judge_helm(status: &Value, age: u64, restarts: u32, revisions: &[&str]) -> Ve
         json!({"namespace": "d", "name": "helm", "uid": "u", "labels": labels, "creationTimestamp": ago(age)});
     let mut pod = ready_pod("up", 5);
     pod["status"]["containerStatuses"][0]["restartCount"] = json!(restarts);
-    let release = |(version, status): (u32, &&str)| json!({"metadata": {"labels": {"name": "web", "version": version.to_string(), "status": status}}});
+    let release = |(version, status): (u32, &&str)| {
+        let labels = json!({"name": "web", "version": version.to_string(), "status": status});
+        json!({"metadata": {"labels": labels}})
+    };
 
     let helm = HelmJobs {
         jobs: from_value(json!([{"metadata": metadata, "status": status}])).unwrap(),

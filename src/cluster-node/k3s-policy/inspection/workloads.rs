@@ -98,8 +98,10 @@ fn wanted(workload: &Workload) -> usize {
 }
 
 fn selection(Workload { kind, metadata, spec, .. }: &Workload) -> Option<Selection> {
-    (*kind != WorkloadKind::CronJob)
-        .then(|| Selection::Labelled(metadata.namespace.clone(), spec.selector.match_labels.clone()))
+    if *kind == WorkloadKind::CronJob {
+        return None;
+    }
+    Some(Selection::Labelled(metadata.namespace.clone(), spec.selector.match_labels.clone()))
 }
 
 /// Whether `pod` belongs to the workload. The selector alone does not tell, since selectors may overlap. A Deployment's
@@ -146,10 +148,14 @@ fn shortage(workload: &Workload, all: &[Pod], down: &BTreeSet<&str>, moment: Mom
     let makes_progress = crash.is_none() && good.iter().any(|pod| pods::has_just_started(pod, moment));
     // Prefer a pod that is not terminating, and among those one whose node is down.
     let most_relevant = bad.iter().min_by_key(|pod| (pod.is_terminating(), !is_down(pod)));
-    let cause = crash.or_else(|| most_relevant.map(|pod| pods::obstacle(pod, is_down(pod))));
+    let cause = match (crash, most_relevant) {
+        (Some(crash), _) => crash,
+        (None, Some(pod)) => pods::obstacle(pod, is_down(pod)),
+        (None, None) => uncreated(workload),
+    };
 
     let state = format!("has {ready} of {wanted} pods ready");
-    let warning = finding(workload, &state, &cause.unwrap_or_else(|| uncreated(workload)));
+    let warning = finding(workload, &state, &cause);
     // While pods are starting, the finding is only a note, which causes no alert. So each step of a rollout restarts
     // the wait for an alert.
     Some(if makes_progress { Finding { severity: Severity::Note, ..warning } } else { warning })

@@ -108,8 +108,14 @@ impl Census {
             return Err(Unresolved::Ambiguous(living.id.clone(), earlier.collect()));
         }
 
-        let abbreviated = Vec::from_iter(self.abbreviated(wanted));
-        [members, expelled, abbreviated].into_iter().find(|hosts| !hosts.is_empty()).ok_or(Unresolved::Unknown)
+        if !members.is_empty() {
+            return Ok(members);
+        }
+        if !expelled.is_empty() {
+            return Ok(expelled);
+        }
+        let host = self.abbreviated(wanted).ok_or(Unresolved::Unknown)?;
+        Ok(vec![host])
     }
 
     /// The only identity whose id begins with `start`, unless `start` is the name of an identity.

@@ -269,8 +269,11 @@ impl View {
         }
 
         if record.performer.as_ref() != Some(own) {
-            let takes_over = is_stalled || !record.performer.as_ref().is_some_and(|id| self.can_perform(id));
-            return takes_over.then(|| Step::Store(Record { performer: Some(own.clone()), ..record.clone() }));
+            let has_performer = record.performer.as_ref().is_some_and(|id| self.can_perform(id));
+            if has_performer && !is_stalled {
+                return None;
+            }
+            return Some(Step::Store(Record { performer: Some(own.clone()), ..record.clone() }));
         }
 
         // A drain may never succeed, so all other steps come first.
@@ -346,7 +349,10 @@ impl View {
                 self.check_quorum(id)?;
                 advance(Stage::Deleting)
             }
-            (_, Some(node)) => self.check_quorum(id).map(|()| Step::Delete(node.name.clone())),
+            (_, Some(node)) => {
+                self.check_quorum(id)?;
+                Ok(Step::Delete(node.name.clone()))
+            }
             // The node is expelled only after it has left etcd. With two servers, the leaving one has to vote for its
             // own removal, so its tunnel must stay open.
             (_, None) if is_in_etcd => Err(Wait::Finalizer),

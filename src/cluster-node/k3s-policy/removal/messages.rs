@@ -68,6 +68,9 @@ impl Departure {
     /// What the removal waits for, as a text for the owner.
     pub fn obstacle(&self) -> Option<String> {
         let wait = self.wait.as_ref()?;
-        Some(self.hold.as_ref().map_or_else(|| wait.to_string(), |hold| format!("{wait}: {}", printable(hold))))
+        match &self.hold {
+            Some(hold) => Some(format!("{wait}: {}", printable(hold))),
+            None => Some(wait.to_string()),
+        }
     }
 }

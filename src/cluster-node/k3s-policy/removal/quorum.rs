@@ -29,7 +29,9 @@ impl Shortfall {
         let mut voters = 0;
         for member in members.filter(|member| member.votes) {
             voters += 1;
-            up += usize::from(member.is_up);
+            if member.is_up {
+                up += 1;
+            }
         }
         (up <= voters / 2).then_some(Shortfall { up, voters })
     }

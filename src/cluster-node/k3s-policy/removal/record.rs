@@ -88,8 +88,12 @@ impl Record {
         let has_signed =
             |id: &NodeId| from_hex(field("signature")).is_some_and(|it| id.has_signed(text.as_bytes(), &it));
         let is_replay = record.serial < latest;
-        let signer = if is_replay { None } else { field("signer").parse::<NodeId>().ok().filter(has_signed) };
-        Ok(Record { signer, version: map["metadata"]["resourceVersion"].as_str().map(str::to_owned), ..record })
+        let signer = match field("signer").parse::<NodeId>() {
+            Ok(id) if !is_replay && has_signed(&id) => Some(id),
+            _ => None,
+        };
+        let version = map["metadata"]["resourceVersion"].as_str().map(str::to_owned);
+        Ok(Record { signer, version, ..record })
     }
 
     /// Stores this record. The request fails if the ConfigMap has changed since it was read.

@@ -212,7 +212,9 @@ impl World {
             event @ 6..9 if self.has_api(k) => {
                 let id = self.machines[j].id.clone();
                 let record = if event == 6 { self.view(k).cancel(&[id]) } else { self.admit(k, j) };
-                self.machines[k].pending.extend(record.map(|record| (Step::Store(record), Record::default())));
+                if let Ok(record) = record {
+                    self.machines[k].pending.push((Step::Store(record), Record::default()));
+                }
             }
             9..17 => self.decide(k, rng.below(4) == 0),
             17..26 => self.perform(k, rng.below(3) > 0),
@@ -292,7 +294,8 @@ fn a_drain_that_never_ends_deletes_nothing_and_delays_no_other_removal() {
         world.decide(0, false);
         world.perform(0, false);
     }
-    assert!(!world.nodes[&1], "the Node is terminating");
+    let is_terminating = world.nodes[&1];
+    assert!(!is_terminating, "the Node was deleted before its drain has ended");
     assert_eq!(world.machines[0].expelled, BTreeSet::from([2]));
 
     // The node goes off. The first stall may be only a reboot, and does not end the wait. The second one does.

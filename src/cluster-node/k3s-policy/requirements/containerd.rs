@@ -46,7 +46,8 @@ pub(super) fn oom_score(checker: &Checker<'_>) -> Finding {
         checker.remedy(Lack::Privilege("start the container with --cap-add SYS_RESOURCE, or with --privileged"));
 
     let hand_written = hand_written_template(containerd);
-    if hand_written.is_some_and(|(_, text)| text.lines().any(|line| normalized(line) == normalized(RESTRICT_OOM_SCORE)))
+    if let Some((_, text)) = hand_written
+        && restricts_oom_score(text)
     {
         return check.fine("containerd's template leaves the OOM score of pods unchanged");
     }
@@ -98,6 +99,10 @@ fn hand_written_template(files: &ConfigFiles) -> Option<(&'static str, &str)> {
         }
     }
     None
+}
+
+fn restricts_oom_score(template: &str) -> bool {
+    template.lines().any(|line| normalized(line) == normalized(RESTRICT_OOM_SCORE))
 }
 
 /// Whether `template` includes k3s's own template.

@@ -124,7 +124,9 @@ fn servers(text: &str) -> (Vec<IpAddr>, Vec<IpAddr>) {
         if let Some(server) = line.trim().strip_prefix("nameserver") {
             // A link-local address has a zone, as in `fe80::1%eth0`, and a comment may follow.
             let address = server.trim().split(['%', ' ', '\t']).next().unwrap_or_default();
-            all.extend(address.parse::<IpAddr>());
+            if let Ok(address) = address.parse::<IpAddr>() {
+                all.push(address);
+            }
         }
 
         if let Some((_, list)) = line.split_once("ExtServers:") {

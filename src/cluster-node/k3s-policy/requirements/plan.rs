@@ -71,7 +71,8 @@ mod tests {
             kind: NodeKind::Container,
             user_namespace: false,
             user: 0,
-            capabilities: u64::MAX >> 23,
+            // Linux has 41 capabilities.
+            capabilities: (1 << 41) - 1,
             mounts: mounts::read(MOUNTS),
             kmsg: Ok(()),
             sysctls: SYSCTLS.iter().map(sysctl).collect(),
@@ -154,7 +155,7 @@ mod tests {
         let all = plan(&facts(), &Failures::new());
         let names: std::collections::BTreeSet<_> = all.iter().map(|finding| (finding.name, finding.need)).collect();
         assert_eq!(names, catalog::all().map(|(name, need, ..)| (*name, *need)).collect());
-        assert_eq!(all.len(), catalog::all().count(), "a name twice");
+        assert_eq!(all.len(), catalog::all().count(), "two findings have the same name");
         let items: std::collections::BTreeSet<_> = all.iter().map(|finding| finding.item).collect();
         assert_eq!(items, (1..=24).collect());
 
@@ -317,7 +318,7 @@ mod tests {
             let all = plan(facts, &Failures::new());
             all.into_iter().filter(Finding::is_obstacle).map(|finding| finding.name).collect::<Vec<_>>()
         };
-        assert_eq!(obstacles(&facts), ["cgroup-v2"], "one cause, one line");
+        assert_eq!(obstacles(&facts), ["cgroup-v2"], "cgroup v1 must be reported only once");
 
         // An older k3s takes the host's cgroups, and needs no configuration for that.
         let of = |minor| Facts { version: Some(Version { minor, patch: 0, revision: 1 }), ..facts.clone() };

@@ -28,13 +28,16 @@ pub fn mistakes(extra: &ExtraConfig, wireguard_port: u16, gossip_port: u16) -> V
     let mut found = Vec::new();
     for (key, value) in extra {
         let items = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
-        let texts = items.iter().filter_map(|item| match item {
-            Value::String(text) => Some(text.clone()),
-            Value::Number(_) | Value::Bool(_) => Some(item.to_string()),
-            Value::Null | Value::Array(_) | Value::Object(_) => None,
-        });
-        let causes = texts.filter_map(|text| check(key, &text, wireguard_port, gossip_port).err());
-        found.extend(causes.map(|cause| (key.as_str(), printable(&cause.to_string()))));
+        for item in items {
+            let text = match item {
+                Value::String(text) => text.clone(),
+                Value::Number(_) | Value::Bool(_) => item.to_string(),
+                Value::Null | Value::Array(_) | Value::Object(_) => continue,
+            };
+            if let Err(cause) = check(key, &text, wireguard_port, gossip_port) {
+                found.push((key.as_str(), printable(&cause.to_string())));
+            }
+        }
     }
     found
 }

@@ -86,9 +86,10 @@ pub fn text(inputs: &Inputs<'_>) -> String {
         set("flannel-backend", "vxlan".into());
         set("cluster-cidr", inputs.ranges.pods.to_string().into());
         set("service-cidr", inputs.ranges.services.to_string().into());
-        let addresses =
-            [IpAddr::V4(inputs.address)].into_iter().chain(inputs.lan).chain(inputs.virtual_ip.map(IpAddr::V4));
-        set("tls-san", addresses.map(|address| address.to_string()).collect());
+        let mut addresses = vec![IpAddr::V4(inputs.address)];
+        addresses.extend(inputs.lan);
+        addresses.extend(inputs.virtual_ip.map(IpAddr::V4));
+        set("tls-san", addresses.iter().map(ToString::to_string).collect());
         // Otherwise k3s advertises the external address, and agents and pods reach the API outside of the mesh.
         set("advertise-address", inputs.address.to_string().into());
         set("write-kubeconfig-mode", "0600".into());
@@ -98,7 +99,10 @@ pub fn text(inputs: &Inputs<'_>) -> String {
     // `flannel-external-ip`, since the address would then also carry the pods' traffic, unencrypted. It is also skipped
     // for IPv6: `node-ip` is IPv4 only, and so is every Service.
     let moves_flannel = inputs.server_extra.get("flannel-external-ip").is_some_and(|value| value != false);
-    if let Some(lan) = inputs.lan.filter(|lan| lan.is_ipv4() && !moves_flannel) {
+    if let Some(lan) = inputs.lan
+        && lan.is_ipv4()
+        && !moves_flannel
+    {
         set(EXTERNAL_IP_KEY, lan.to_string().into());
     }
 

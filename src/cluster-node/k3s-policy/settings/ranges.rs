@@ -109,9 +109,12 @@ impl Ranges {
     /// Pins these networks in `k3s.server`, so that the cluster keeps them with the subnet `mesh`. A network is added
     /// only if the operator has not set it, and if the default for `mesh` would be a different one.
     pub fn keep(&self, mesh: Subnet, server: &mut BTreeMap<String, Value>) {
-        let derived = Ranges::choose(mesh, None, None).map_or([None; 2], |ranges| ranges.both().map(Some));
-        for ((key, range), derived) in KEYS.into_iter().zip(self.both()).zip(derived) {
-            if derived != Some(range) {
+        let defaults = match Ranges::choose(mesh, None, None) {
+            Ok(ranges) => [Some(ranges.pods), Some(ranges.services)],
+            Err(_) => [None, None],
+        };
+        for ((key, range), default) in KEYS.into_iter().zip(self.both()).zip(defaults) {
+            if default != Some(range) {
                 server.entry(key.to_owned()).or_insert_with(|| range.to_string().into());
             }
         }

@@ -162,8 +162,9 @@ impl Steward {
 /// `started` on a node that is up shows that there was no power cut.
 fn is_first_back(view: &View, started: &str) -> bool {
     let is_up = |node: &Node| node.is_ready() && !node.has_address_in(&view.away);
-    view.nodes.iter().filter(|node| is_up(node) && !node.is_dedicated()).count() < 2
-        && !view.pods.iter().any(|pod| pod.runs_since_before(started) && view.node_of(pod).is_some_and(is_up))
+    let nodes_up = view.nodes.iter().filter(|node| is_up(node) && !node.is_dedicated()).count();
+    let has_survived = |pod: &Pod| pod.runs_since_before(started) && view.node_of(pod).is_some_and(is_up);
+    nodes_up <= 1 && !view.pods.iter().any(has_survived)
 }
 
 /// Whether a living node suits the pod. Free capacity is not checked: a Pending replacement is no worse than a pod on a
@@ -190,6 +191,12 @@ fn has_own_delay(pod: &Pod, lookup: &impl Lookup) -> bool {
     let is_delay = |it: &Toleration| it.key == UNREACHABLE && ["", "NoExecute"].contains(&it.effect.as_str());
     // `managedFields` lists tolerations only if the template has some, so for most pods the ReplicaSet need not be
     // read.
-    pod.metadata.managed_fields.iter().any(|entry| entry.fields.spec.tolerations.is_some())
-        && lookup.replica_set(pod).is_none_or(|set| set.spec.template.spec.tolerations.iter().any(is_delay))
+    let has_tolerations = pod.metadata.managed_fields.iter().any(|entry| entry.fields.spec.tolerations.is_some());
+    if !has_tolerations {
+        return false;
+    }
+
+    // Without an answer of the API, the pod is left alone.
+    let Some(replica_set) = lookup.replica_set(pod) else { return true };
+    replica_set.spec.template.spec.tolerations.iter().any(is_delay)
 }

@@ -94,10 +94,11 @@ impl Spread {
         let mut controllers = BTreeSet::new();
         let mut chores = Vec::new();
         for pod in remaining {
-            if may_move(pod, view)
-                && controllers.insert(pod.controller().map(|owner| owner.uid.clone()))
-                && let Some(node) = view.node_of(pod)
-            {
+            if !may_move(pod, view) {
+                continue;
+            }
+            let is_first_of_controller = controllers.insert(pod.controller().map(|owner| owner.uid.clone()));
+            if is_first_of_controller && let Some(node) = view.node_of(pod) {
                 chores.push(eviction(pod, node));
             }
         }
@@ -170,7 +171,9 @@ fn is_off(view: &View, node: &Node) -> bool {
 /// Whether all `nodes` but one are off. The planned reboot of one of two nodes, which follows a drain, does not count.
 fn is_deserted(view: &View, nodes: &[&Node]) -> bool {
     let off: Vec<_> = nodes.iter().filter(|node| is_off(view, node)).collect();
-    off.len() + 1 == nodes.len() && (off.len() > 1 || off.iter().any(|node| !is_drained(node)))
+    let is_one_left = off.len() + 1 == nodes.len();
+    let is_outage = off.len() > 1 || off.iter().any(|node| !is_drained(node));
+    is_one_left && is_outage
 }
 
 /// Whether `node` can receive pods now.
@@ -185,6 +188,7 @@ fn target_count(view: &View) -> usize {
 /// Whether all nodes are back, or some are and the others are late.
 fn are_back(since_change: Duration, view: &View) -> bool {
     let is_cordoned_by_owner = |node: &Node| node.spec.unschedulable && !is_drained(node);
-    view.nodes.iter().all(|node| is_target(view, node) || is_cordoned_by_owner(node))
-        || (since_change >= RETURN_TIMEOUT && target_count(view) > 1)
+    let are_all_back = view.nodes.iter().all(|node| is_target(view, node) || is_cordoned_by_owner(node));
+    let are_others_late = since_change >= RETURN_TIMEOUT && target_count(view) > 1;
+    are_all_back || are_others_late
 }

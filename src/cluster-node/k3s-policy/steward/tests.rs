@@ -30,7 +30,10 @@ fn pod(name: &str, node: &str, since: &str) -> Pod {
 /// The nodes `a`, `b` and `c`. Those in `silent` have Kubernetes's taint.
 fn view(silent: &str, pods: &[Pod]) -> View {
     let node = |name: &str| {
-        let taints = Vec::from_iter(silent.contains(name).then(|| json!({"key": UNREACHABLE, "effect": "NoExecute"})));
+        let mut taints = Vec::new();
+        if silent.contains(name) {
+            taints.push(json!({"key": UNREACHABLE, "effect": "NoExecute"}));
+        }
         let status = json!({
             "conditions": condition(taints.is_empty()),
             "addresses": [{"type": "ExternalIP", "address": "shared"}, {"type": "InternalIP", "address": name}],
@@ -258,7 +261,7 @@ fn the_endpoints_of_a_lost_server_do_not_wait_for_a_controller_manager() {
         Vec::from_iter(chores.into_iter().map(|chore| chore.request))
     };
 
-    assert_eq!(patches(1).len(), 1, "the controller manager outlives an agent");
+    assert_eq!(patches(1).len(), 1, "for a lost agent only the pod is patched, and no EndpointSlice");
     let [pod, slice] = &patches(3)[..] else { panic!("{:?}", patches(3)) };
     assert!(pod.path.contains("/pods/wb/status?"), "{pod:?} {slice:?}");
     assert!(slice.path.contains("/endpointslices/web?"), "{pod:?} {slice:?}");

@@ -62,7 +62,9 @@ fn meta(file: &[u8], at: usize) -> Option<Meta> {
 /// Returns the key of an element, and the bytes after the key, where a leaf has its value. At the offset `at`, the
 /// element has two 32-bit numbers: the distance from the element to its key, and the key's size.
 fn key_and_rest(element: &[u8], at: usize) -> Option<(&[u8], &[u8])> {
-    element.get(size32(element, at)?..)?.split_at_checked(size32(element, at + 4)?)
+    let distance = size32(element, at)?;
+    let key_size = size32(element, at + 4)?;
+    element.get(distance..)?.split_at_checked(key_size)
 }
 
 impl<'a> Bucket<'a> {

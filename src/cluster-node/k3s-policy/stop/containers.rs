@@ -166,7 +166,7 @@ impl Container {
         Some(Container {
             pod: format!("{namespace}/{}", label("io.kubernetes.pod.name")),
             hook: hook(&config.annotations),
-            signal: signal::parse(&stop_signal).map(|it| it.0).or_else(|| stop_signal.parse().ok()).unwrap_or(SIGTERM),
+            signal: signal_number(&stop_signal),
             grace: seconds.and_then(|text| text.parse().ok()).map_or(DEFAULT_GRACE_PERIOD, Duration::from_secs),
             is_last: namespace == "kube-system" || config.linux.security_context.privileged,
         })
@@ -181,7 +181,8 @@ impl Container {
 
     /// When the container is killed if it got its signal at `signalled`. All times count from the start of the hook.
     pub fn kill_time(&self, signalled: Duration, within: Duration) -> Duration {
-        self.granted().max(signalled + MIN_SIGNAL_TIME).min(within)
+        let wanted = self.granted().max(signalled + MIN_SIGNAL_TIME);
+        wanted.min(within)
     }
 
     /// The part of its grace period that a stop grants, if it has the time.
@@ -203,8 +204,17 @@ pub fn first_share(within: Duration) -> Duration {
     within - (within / 8).min(MAX_LAST_RESERVE)
 }
 
+/// The signal with this name or number; SIGTERM for any other text.
+fn signal_number(text: &str) -> i32 {
+    match signal::parse(text) {
+        Some(named) => named.0,
+        None => text.parse().unwrap_or(SIGTERM),
+    }
+}
+
 fn hook(annotations: &BTreeMap<String, String>) -> Option<Hook> {
-    Some(match serde_json::from_str(annotations.get("io.kubernetes.container.preStopHandler")?).ok()? {
+    let handler = annotations.get("io.kubernetes.container.preStopHandler")?;
+    Some(match serde_json::from_str(handler).ok()? {
         Handler::Exec { command } => Hook::Exec(command),
         Handler::Sleep { seconds } => Hook::Sleep(Duration::from_secs(seconds)),
         Handler::HttpGet { host, port, path, scheme, http_headers } => {

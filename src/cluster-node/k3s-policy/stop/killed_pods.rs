@@ -72,9 +72,12 @@ impl KilledPods {
     pub fn set_shutdown(&mut self, boot: &Boot, now: UnixTime, mut pods: Kills) {
         self.enter(boot, now);
 
-        let earlier = self.shutdown.take().into_iter().flat_map(|shutdown| shutdown.pods);
-        pods.extend(earlier.filter(|(_, cause)| *cause == Cause::GracePeriod));
-        self.shutdown = (!pods.is_empty()).then(|| Shutdown { boot: boot.id.clone(), pods });
+        if let Some(earlier) = self.shutdown.take() {
+            pods.extend(earlier.pods.into_iter().filter(|(_, cause)| *cause == Cause::GracePeriod));
+        }
+        if !pods.is_empty() {
+            self.shutdown = Some(Shutdown { boot: boot.id.clone(), pods });
+        }
     }
 
     /// Adds a finished stop that has killed `pods` to the list, dated `now`.
@@ -88,12 +91,13 @@ impl KilledPods {
 
     /// An event for each cause in each stop of the last day.
     pub fn findings(&self, boot: &Boot, now: UnixTime, date: impl Fn(UnixTime) -> String) -> Vec<Finding> {
-        self.stops
-            .iter()
-            .filter(|stop| stop.elapsed(boot, now) <= LISTED_TIME)
-            .flat_map(|stop| [Cause::GracePeriod, Cause::CutShort].map(|cause| stop.finding(cause, &date(stop.at))))
-            .flatten()
-            .collect()
+        let mut findings = Vec::new();
+        for stop in self.stops.iter().filter(|stop| stop.elapsed(boot, now) <= LISTED_TIME) {
+            for cause in [Cause::GracePeriod, Cause::CutShort] {
+                findings.extend(stop.finding(cause, &date(stop.at)));
+            }
+        }
+        findings
     }
 }
 

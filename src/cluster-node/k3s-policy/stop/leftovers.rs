@@ -112,7 +112,8 @@ pub fn rules(saved: &str) -> String {
         let ours: Vec<&str> = chains.filter(|chain| is_ours(chain)).collect();
         // All of k3s's chains are flushed before any is deleted, because a chain can only be deleted when no rule leads
         // to it.
-        lines.extend(["-F", "-X"].iter().flat_map(|verb| ours.iter().map(move |chain| format!("{verb} {chain}\n"))));
+        lines.extend(ours.iter().map(|chain| format!("-F {chain}\n")));
+        lines.extend(ours.iter().map(|chain| format!("-X {chain}\n")));
 
         if !lines.is_empty() {
             text.push_str(&format!("{name}\n{}COMMIT\n", lines.concat()));

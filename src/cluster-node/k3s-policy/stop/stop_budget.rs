@@ -111,6 +111,9 @@ impl ContainerLimit {
     pub fn finding(self, grace_periods: &BTreeMap<String, Duration>) -> Option<Finding> {
         let longer = grace_periods.iter().filter(|(_, grace)| **grace > self.0);
         let pods: Vec<String> = longer.map(|(pod, grace)| format!("{pod} ({} s)", grace.as_secs())).collect();
+        if pods.is_empty() {
+            return None;
+        }
 
         let text = format!(
             "a stop of this container leaves its pods about {} s, which is less than the grace period of {}; start it \
@@ -120,7 +123,7 @@ impl ContainerLimit {
             short(FULL_BUDGET),
             FULL_BUDGET.as_secs() + 5,
         );
-        (!pods.is_empty()).then(|| Finding::from_message(Severity::Note, Kind::PodStop, "budget", text))
+        Some(Finding::from_message(Severity::Note, Kind::PodStop, "budget", text))
     }
 }
 

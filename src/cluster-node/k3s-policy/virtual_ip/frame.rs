@@ -105,9 +105,16 @@ impl Claim {
 
     /// Parses a trailer, and returns whether its tag is valid.
     fn decode(trailer: &[u8], mac: Mac, address: Ipv4Addr, keyring: &Keyring) -> Option<(Claim, bool)> {
-        let (&[code, fitness, successor @ .., length], rest) = trailer.strip_prefix(MAGIC)?.split_first_chunk::<9>()?;
-        let (name, rest) = rest.split_at_checked(length.into())?;
-        let intent = *[Intent::Bid, Intent::Hold, Intent::Check, Intent::Pass(successor)].get(usize::from(code))?;
+        let (header, rest) = trailer.strip_prefix(MAGIC)?.split_first_chunk::<9>()?;
+        let [code, fitness, successor @ .., name_length] = *header;
+        let (name, rest) = rest.split_at_checked(name_length.into())?;
+        let intent = match code {
+            0 => Intent::Bid,
+            1 => Intent::Hold,
+            2 => Intent::Check,
+            3 => Intent::Pass(successor),
+            _ => return None,
+        };
         let fitness = *Fitness::ALL.get(usize::from(fitness))?;
 
         let message = signed(trailer.strip_suffix(rest)?, mac, address);

@@ -261,7 +261,12 @@ fn after_any_faults_each_side_has_one_holder_which_is_the_fittest_and_stays() {
                     1 => host.election = None,
                     2 => host.side ^= 1,
                     3 => host.fitness = Fitness::ALL[1 + lan.rng.below(5)],
-                    4 => lan.hosts.iter_mut().for_each(|host| (host.side, host.is_hung) = (0, false)),
+                    4 => {
+                        for host in &mut lan.hosts {
+                            host.side = 0;
+                            host.is_hung = false;
+                        }
+                    }
                     _ => lan.restart(at),
                 }
                 lan.run(pause as u64);
