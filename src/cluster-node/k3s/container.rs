@@ -29,12 +29,13 @@ pub fn enable(host: &Host, config: &Config) {
         return;
     }
 
-    let result = check(paths, config, role).and_then(|()| switch_on(paths));
-    let problem = result.err().map(|cause| {
+    if let Err(cause) = switch_on(paths, config, role) {
         let message = format!("roles.k3s has no effect: {cause}");
-        Finding::from_message(Severity::Warning, Kind::K3s, "roles.k3s-has-no-effect", message)
-    });
-    publish(paths, problem);
+        let problem = Finding::from_message(Severity::Warning, Kind::K3s, "roles.k3s-has-no-effect", message);
+        publish(paths, Some(problem));
+    } else {
+        publish(paths, None);
+    }
 }
 
 /// Fails with the cause and the remedy if k3s cannot run here.
@@ -52,10 +53,15 @@ fn check(paths: &Paths, config: &Config, role: Role) -> base::Result<()> {
     }
 }
 
-fn switch_on(paths: &Paths) -> base::Result<()> {
+fn switch_on(paths: &Paths, config: &Config, role: Role) -> base::Result<()> {
+    check(paths, config, role)?;
+
     let switch = paths.resolve(Path::new(SWITCH_DIR)).join(VARIABLE);
-    files::replace(&switch, "", false, Location::Run)
-        .map_err(|error| format!("{}: {}", switch.display(), reason(&error)))
-        .and_then(|()| supervisor::reload_table().map_err(|cause| format!("the unit table is not reloaded: {cause}")))
-        .map_err(|cause| format!("{cause}; set {VARIABLE}=true").into())
+    if let Err(error) = files::replace(&switch, "", false, Location::Run) {
+        bail!("{}: {}; set {VARIABLE}=true", switch.display(), reason(&error));
+    }
+    if let Err(cause) = supervisor::reload_table() {
+        bail!("the unit table is not reloaded: {cause}; set {VARIABLE}=true");
+    }
+    Ok(())
 }

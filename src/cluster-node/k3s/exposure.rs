@@ -22,7 +22,8 @@ pub fn exposure(
 ) -> Option<Exposure> {
     let report = Document::read(paths).ok().flatten();
     // The expelled node may have been the only one with k3s, and the report no longer has its tag.
-    if !is_in_cluster(paths, config, report.as_ref()) && !tags.is_some_and(|tags| tags.contains_key(TAG)) {
+    let had_k3s = tags.is_some_and(|tags| tags.contains_key(TAG));
+    if !is_in_cluster(paths, config, report.as_ref()) && !had_k3s {
         return None;
     }
 

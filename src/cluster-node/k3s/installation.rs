@@ -52,7 +52,8 @@ pub(crate) fn name_suffix(paths: &Paths, extra: &ExtraConfig) -> Option<String> 
     }
 
     let mut file = paths.resolve(Path::new(rename::NODE_ID_FILE));
-    if !file.parent().is_some_and(Path::exists) {
+    let has_directory = file.parent().is_some_and(Path::exists);
+    if !has_directory {
         file = paths.resolve(Path::new(rename::PERSISTENT_NODE_ID_FILE));
     }
     Some(std::fs::read_to_string(file).unwrap_or_default().trim().to_owned())

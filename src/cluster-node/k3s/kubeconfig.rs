@@ -23,7 +23,10 @@ pub fn kubeconfig(paths: &Paths, mesh: bool) -> Result<(), Failure> {
     }
 
     let virtual_address = if mesh { None } else { config.roles.virtual_ip() };
-    let outer_address = virtual_address.map(IpAddr::V4).or_else(|| lan_address::present(&config, node.subnet));
+    let outer_address = match virtual_address {
+        Some(address) => Some(IpAddr::V4(address)),
+        None => lan_address::present(&config, node.subnet),
+    };
     let address = if mesh {
         IpAddr::V4(node.address)
     } else {

@@ -50,7 +50,8 @@ pub(crate) fn update(paths: &Paths, removals: &Record) {
 
 /// The token with which k3s was last started.
 fn token_in_use(paths: &Paths) -> Option<Token> {
-    Token::parse(&files::read(&paths.resolve(Path::new(TOKEN_PATH))).ok()??).ok()
+    let text = files::read(&paths.resolve(Path::new(TOKEN_PATH))).ok()??;
+    Token::parse(&text).ok()
 }
 
 fn write(paths: &Paths, leaks: &Leaks) {

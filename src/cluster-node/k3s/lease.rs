@@ -71,7 +71,8 @@ pub(crate) fn do_members_answer(paths: &Paths) -> bool {
     let mut cluster = Cluster::open(paths, config_file::or_warn(Node::load(paths)));
     let living = cluster.living();
     if living.is_empty() {
-        return Document::read(paths).ok().flatten().is_none_or(|report| report.peers.is_empty());
+        let Ok(Some(report)) = Document::read(paths) else { return true };
+        return report.peers.is_empty();
     }
     living.iter().all(|member| cluster.ask(member, &Request::Show).is_some())
 }

@@ -49,8 +49,7 @@ pub(crate) fn write_password(paths: &Paths) -> io::Result<()> {
     node::random(&mut bytes).map_err(|failure| io::Error::other(failure.text))?;
 
     let is_successor = node_restore::FILE.intact(paths).is_some();
-    // The content of a file in the predecessor's backup, if this node was restored from one.
-    let saved = |name| fs::read(node_restore::saved(paths, name)).ok().filter(|it| is_successor && !it.is_empty());
+    let saved = |name| if is_successor { saved_file(paths, name) } else { None };
     let id = paths.resolve(Path::new(rename::NODE_ID_FILE));
     if let Some(content) = saved(SAVED_ID)
         && !id.exists()
@@ -63,4 +62,9 @@ pub(crate) fn write_password(paths: &Paths) -> io::Result<()> {
     file.write_all(&password)?;
     file.sync_all()?;
     File::open(path.parent().unwrap_or(&path))?.sync_all()
+}
+
+/// The content of a file in the predecessor's backup; `None` if it is unreadable or empty.
+fn saved_file(paths: &Paths, name: &str) -> Option<Vec<u8>> {
+    fs::read(node_restore::saved(paths, name)).ok().filter(|content| !content.is_empty())
 }

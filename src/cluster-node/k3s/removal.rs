@@ -67,7 +67,8 @@ impl<'a> Server<'a> {
     }
 
     fn latest_serial(&self) -> u64 {
-        files::read(&self.paths.k3s_removal_serial()).ok().flatten().and_then(|text| text.parse().ok()).unwrap_or(0)
+        let Ok(Some(text)) = files::read(&self.paths.k3s_removal_serial()) else { return 0 };
+        text.parse().unwrap_or(0)
     }
 
     /// Stores the highest serial. A failed write must not delay a removal, and the next call tries again.
@@ -79,8 +80,9 @@ impl<'a> Server<'a> {
 
     fn store(&self, record: Record) -> base::Result<()> {
         let identity = Node::with_config(self.paths, self.config)?.identity;
+        let highest = record.serial.max(self.latest_serial());
         // The serial is at least the present time, so that it still grows after the ConfigMap was deleted or restored.
-        let serial = record.serial.max(self.latest_serial()).saturating_add(1).max(clock::unix_time().secs());
+        let serial = highest.saturating_add(1).max(clock::unix_time().secs());
         self.send(&Record { serial, ..record }.write_request(&identity))?;
         self.remember(serial);
         Ok(())
@@ -138,7 +140,8 @@ impl<'a> Server<'a> {
 
     /// Begins the deletion of the Node with this name, if there is one.
     pub fn delete_node(&self, name: &str) -> base::Result<()> {
-        retirement::delete_named(name).map_or(Ok(()), |request| self.send_unless_gone(&request))
+        let Some(request) = retirement::delete_named(name) else { return Ok(()) };
+        self.send_unless_gone(&request)
     }
 
     /// The progress of the removal of each of `ids`.
@@ -223,7 +226,8 @@ impl<'a> Server<'a> {
                     lease::take(self.paths, self.config, Reason::Removal, Urgency::Owner).map_err(base::Error::new)?;
                 }
                 info!("deleting the Node {name} from Kubernetes");
-                find_node(&name).map_or(Ok(()), |node| self.send(&retirement::delete(node)))
+                let Some(node) = find_node(&name) else { return Ok(()) };
+                self.send(&retirement::delete(node))
             }
             Step::Finalize(name) => {
                 info!(

@@ -22,22 +22,30 @@ pub(crate) fn corrections(
     let own_id = node.identity.node_id().clone();
     let (peers, missing) = Document::read(paths)?.map(|report| (report.peers, report.missing)).unwrap_or_default();
 
-    let expelled = node.expelled.iter().map(|it| (it.node_id.as_str(), &it.name, Presence::Expelled));
-    let peers = peers.iter().filter(|peer| peer.verified).filter_map(|peer| {
+    let mut identities = Vec::new();
+    for expelled in node.expelled.iter() {
+        identities.push((expelled.node_id.as_str(), &expelled.name, Presence::Expelled));
+    }
+    for peer in peers.iter().filter(|peer| peer.verified) {
+        let Some(id) = peer.node_id.as_deref() else { continue };
         let presence = match peer.address {
             Some(address) if peer.status == Status::Alive.word() => Presence::Up(address),
             _ => Presence::Away,
         };
-        Some((peer.node_id.as_deref()?, &peer.name, presence))
-    });
-    let missing = missing.iter().map(|it| (it.node_id.as_str(), &it.name, Presence::Away));
+        identities.push((id, &peer.name, presence));
+    }
+    for member in &missing {
+        identities.push((member.node_id.as_str(), &member.name, Presence::Away));
+    }
     // Gossip has one member for each name, so only the ledger still knows a predecessor.
     let ledger = membership_file::read(&paths.membership())?.map(|stored| stored.ledger());
-    let joined = ledger.iter().flat_map(Ledger::identities).map(|it| (it.node.as_str(), &it.name, Presence::Away));
+    for joined in ledger.iter().flat_map(Ledger::identities) {
+        identities.push((joined.node.as_str(), &joined.name, Presence::Away));
+    }
 
     let mut hosts = vec![Host { id: own_id.clone(), name: node.name.clone(), presence: Presence::Up(node.address) }];
     // The first entry of an id wins.
-    for (id, name, presence) in expelled.chain(peers).chain(missing).chain(joined) {
+    for (id, name, presence) in identities {
         if let Ok(id) = id.parse()
             && hosts.iter().all(|host| host.id != id)
         {

@@ -21,8 +21,10 @@ pub fn stdout_of(binary: &Path, arguments: &[&str]) -> String {
     let mut command = Command::new(binary);
     command.args(arguments);
     prepare_environment(&mut command);
-    let output = output(&mut command, "", Instant::now() + INFO_TIMEOUT).ok().flatten();
-    output.filter(|output| output.status.success()).map(|output| output.out).unwrap_or_default()
+    match output(&mut command, "", Instant::now() + INFO_TIMEOUT) {
+        Ok(Some(result)) if result.status.success() => result.out,
+        _ => String::new(),
+    }
 }
 
 /// Prepares the environment for k3s: sets PATH and HOME, and removes variables that k3s would misinterpret.

@@ -22,7 +22,8 @@ pub fn token(paths: &Paths, config: &Config) -> Result<Option<Token>, Failure> {
 
 /// The token that k3s last used on this server; `None` on other nodes.
 pub fn server_token(paths: &Paths) -> Option<Token> {
-    Token::parse(&files::read(&paths.resolve(Path::new(SERVER_TOKEN_PATH))).ok()??).ok()
+    let text = files::read(&paths.resolve(Path::new(SERVER_TOKEN_PATH))).ok()??;
+    Token::parse(&text).ok()
 }
 
 /// The token in `k3s.token_file`; `None` if node.yaml names no file. A file that cannot be used is an error: with the
@@ -39,10 +40,11 @@ pub(super) fn in_file(paths: &Paths, config: &Config) -> Result<Option<Token>, F
     }
 
     let path = paths.resolve(named);
+    let failed = |error: io::Error| unreadable(&path, named, &error);
     // Container engines mount secrets as symbolic links, which `files::read` does not follow.
-    let text = fs::canonicalize(&path)
-        .and_then(|target| files::read(&target)?.ok_or_else(|| ErrorKind::NotFound.into()))
-        .map_err(|error| unreadable(&path, named, &error))?;
+    let target = fs::canonicalize(&path).map_err(failed)?;
+    let Some(text) = files::read(&target).map_err(failed)? else { return Err(failed(ErrorKind::NotFound.into())) };
+
     Token::parse(&text).map(Some).map_err(|cause| {
         Failure::configuration(format!("unable to use {} (k3s.token_file): {cause}; {}", path.display(), remedy()))
     })

@@ -132,10 +132,10 @@ pub(crate) fn begin(paths: &Paths, change: &Transition) -> Result<(), Failure> {
     legacy_starts::record_own_start(paths);
 
     let record = change.new.after(change.last.unwrap_or_default());
-    if change.last != Some(record) {
-        K3S_SETUP
-            .write(paths, &record)
-            .or_else(|error| fail_or_warn(change, &K3S_SETUP.path(paths), &reason(&error)))?;
+    if change.last != Some(record)
+        && let Err(error) = K3S_SETUP.write(paths, &record)
+    {
+        fail_or_warn(change, &K3S_SETUP.path(paths), &reason(&error))?;
     }
 
     // These two files only feed findings.

@@ -30,7 +30,8 @@ pub fn before_restart(paths: &Paths, run: RunChecks) -> Results {
         // Drops the last result. If the node has filled up since, the check gives no new result, and the old failure
         // must not stay.
         results.0.remove(&Check::NewPod);
-        results.0.extend(run(paths, Some(&[Check::NewPod].into())).0);
+        let probed = run(paths, Some(&BTreeSet::from([Check::NewPod])));
+        results.0.extend(probed.0);
         match results.0.get(&Check::NewPod) {
             Some(Err(_)) if Instant::now() < deadline => sleep(PROBE_INTERVAL),
             Some(Err(_)) => {

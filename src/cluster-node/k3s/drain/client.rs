@@ -70,7 +70,8 @@ impl<'a> Client<'a> {
         loop {
             let deadline = started + drain.deadline();
             // A request gets at most two thirds of `within`, and never outlasts the deadline of the drain.
-            let until = || (Instant::now() + REQUEST_TIMEOUT.min(within * 2 / 3)).min(deadline);
+            let request_timeout = REQUEST_TIMEOUT.min(within * 2 / 3);
+            let until = || deadline.min(Instant::now() + request_timeout);
             let event = match action {
                 Action::Observe(pause) => {
                     sleep(pause);
@@ -139,7 +140,10 @@ fn list<T: DeserializeOwned>(
 
 fn volume(api: &Api, claim: &Claim, until: Instant) -> Result<Volume, api::Error> {
     let claim: VolumeClaim = api.read(&requests::claim(claim), until)?;
-    requests::volume(&claim).map_or_else(|| Ok(Volume::default()), |request| api.read(&request, until))
+    match requests::volume(&claim) {
+        Some(request) => api.read(&request, until),
+        None => Ok(Volume::default()),
+    }
 }
 
 /// The mesh addresses of the members that are not alive. Kubernetes has them as the addresses of its nodes.

@@ -109,7 +109,8 @@ impl Farewell {
 
     /// Lists the pods that are still in their Services, and withdraws them. Returns whether it has found any.
     fn withdraw_serving_pods(&self, until: Instant) -> bool {
-        self.withdrawals(until).is_ok_and(|pods| self.withdraw(pods, until))
+        let Ok(pods) = self.withdrawals(until) else { return false };
+        self.withdraw(pods, until)
     }
 
     /// Returns whether there was a pod to withdraw.

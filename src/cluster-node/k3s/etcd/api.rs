@@ -62,15 +62,15 @@ pub(crate) fn probe_members(paths: &Paths, config: &Config, own: Ipv4Addr) -> Op
 
 /// Whether the API on this server can read from etcd, which needs a quorum.
 pub(super) fn has_quorum(paths: &Paths, server: Ipv4Addr) -> bool {
-    read_kubeconfig(paths, ADMIN_KUBECONFIG).is_ok_and(|admin| {
-        let credentials = Credentials::Certificate { chain: &admin.certificate, key: &admin.key };
-        get(server, API_PORT, "/api/v1/namespaces/kube-system", Some(&admin.authority), credentials).is_some()
-    })
+    let Ok(admin) = read_kubeconfig(paths, ADMIN_KUBECONFIG) else { return false };
+    let credentials = Credentials::Certificate { chain: &admin.certificate, key: &admin.key };
+    get(server, API_PORT, "/api/v1/namespaces/kube-system", Some(&admin.authority), credentials).is_some()
 }
 
 /// Sends a GET request, and returns the body. Without an `authority` the certificate is not verified, since the
 /// server's CA may be new. WireGuard alone then authenticates the server.
 fn get(server: Ipv4Addr, port: u16, path: &str, authority: Option<&[u8]>, credentials: Credentials) -> Option<String> {
     let connection = Connection::new((server, port).into(), authority, credentials).ok()?;
-    String::from_utf8(connection.send(&Request::get(path), Instant::now() + REQUEST_TIMEOUT).ok()?).ok()
+    let body = connection.send(&Request::get(path), Instant::now() + REQUEST_TIMEOUT).ok()?;
+    String::from_utf8(body).ok()
 }

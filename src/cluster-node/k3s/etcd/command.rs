@@ -89,8 +89,11 @@ pub fn restore(paths: &Paths, file: Option<&Path>, is_confirmed: bool) -> Result
 /// returns the cause of the failure.
 pub fn restore_saved(paths: &Paths, directory: &Path) -> base::Result<bool> {
     let view = present_view(paths)?;
-    if view.history.current.is_some() || view.intent.is_some() {
-        return Ok(view.history.current.is_some());
+    if view.history.current.is_some() {
+        return Ok(true);
+    }
+    if view.intent.is_some() {
+        return Ok(false);
     }
 
     let (config, binary) = super::state::server(paths, "restore etcd")?;
@@ -128,7 +131,8 @@ fn store_intent(paths: &Paths, view: &View, source: Source, version: Option<Vers
         is_set_aside: false,
         failures: Vec::new(),
     };
-    store(&paths.k3s_restore(), &intent).map(|()| epoch)
+    store(&paths.k3s_restore(), &intent)?;
+    Ok(epoch)
 }
 
 /// Verifies the snapshot. With `keep`, also copies it to the data directory, so that it survives a reboot.
@@ -142,16 +146,19 @@ fn stage(paths: &Paths, file: &Path, token: &Token, keep: bool) -> base::Result<
         Box::new(File::open(file).map_err(|error| failed(reason(&error).into()))?)
     };
 
-    let mut copy = |to: &mut dyn io::Write| {
-        copy_verified(&mut from, to, token).map_err(|error| reason(&error))?.map_err(base::Error::new)
-    };
     if !keep {
-        return copy(&mut io::sink()).map_err(failed);
+        return copy_snapshot(&mut from, &mut io::sink(), token).map_err(failed);
     }
 
     let staged = staged_snapshot(paths);
     files::create_parent(&staged, Location::State).map_err(|error| failed(reason(&error).into()))?;
-    write_new(&staged, copy).map_err(failed)
+    write_new(&staged, |to| copy_snapshot(&mut from, to, token)).map_err(failed)
+}
+
+/// Fails if the copy fails, or if the snapshot has a defect.
+fn copy_snapshot(from: &mut dyn Read, to: &mut dyn io::Write, token: &Token) -> base::Result<()> {
+    let verdict = copy_verified(from, to, token).map_err(|error| reason(&error))?;
+    verdict.map_err(base::Error::new)
 }
 
 /// Refuses to drop the other members if this server has no data, or if they still work.
@@ -175,7 +182,9 @@ fn await_reset(paths: &Paths, epoch: Epoch) -> Result<(), Failure> {
         // The pause comes first, because PID 1 may not have restarted a failed unit yet.
         sleep(POLL_INTERVAL);
         let history = present_view(paths)?.history;
-        if let Some((_, cause)) = history.failed.filter(|(failed, _)| *failed == epoch) {
+        if let Some((failed_epoch, cause)) = history.failed
+            && failed_epoch == epoch
+        {
             return Err(refused(format!("{cause}; this server has its old data again, see 'initctl logs k3s'")));
         }
         if history.current.is_some_and(|mark| mark.epoch >= epoch) {

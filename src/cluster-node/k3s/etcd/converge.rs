@@ -97,7 +97,7 @@ pub fn converge(paths: &Paths, plan: &Plan, binary: &Path, facts: &Facts) -> Res
             }
             Step::Hold(why) => unit.wait(&format!("waiting: {why}")),
             Step::Await(epoch) => store_history(paths, &History { awaited: Some(epoch), ..view.history })?,
-            Step::Follow(server, mark) => unit.follow(view, &server, mark)?,
+            Step::Follow(server, mark) => unit.join_restored_etcd(view, &server, mark)?,
         }
     }
 }
@@ -124,7 +124,8 @@ fn take_lock(paths: &Paths) -> Result<File, Failure> {
     {
         let _: nix::Result<()> = kill(Pid::from_raw(pid), Signal::SIGKILL);
     }
-    lock::wait_for(&file).and_then(|()| file.set_len(0)).map_err(|error| unwritable(&path, &error))?;
+    lock::wait_for(&file).map_err(|error| unwritable(&path, &error))?;
+    file.set_len(0).map_err(|error| unwritable(&path, &error))?;
     Ok(file)
 }
 
@@ -264,12 +265,15 @@ impl Unit<'_> {
         if since.elapsed() >= LISTED_TIME { Some(Verdict::Keep) } else { None }
     }
 
-    fn follow(&mut self, view: View, server: &Server, mark: Mark) -> Result<(), Failure> {
+    fn join_restored_etcd(&mut self, view: View, server: &Server, mark: Mark) -> Result<(), Failure> {
         let token = token::required_token(self.paths, &self.plan.config)?;
         let data = Data::new(self.paths, mark.epoch);
         let own = data.member_name();
-        let verdict = api::members(server.address, &token).map(|members| members.verdict(own.as_deref()));
-        let Some(verdict) = verdict.or_else(|| self.verdict_without_quorum(server.address, own.as_deref())) else {
+        let verdict = match api::members(server.address, &token) {
+            Some(members) => Some(members.verdict(own.as_deref())),
+            None => self.verdict_without_quorum(server.address, own.as_deref()),
+        };
+        let Some(verdict) = verdict else {
             self.wait(&format!(
                 "waiting until the restored etcd on {} answers; see 'initctl status k3s' there",
                 server.name

@@ -33,10 +33,10 @@ impl Follower {
         let view = view(paths, Some(document)).ok()?;
 
         if !runs_etcd(config, role) {
-            // Restarts k3s once for each restore. Without the filter, each report would restart it again if the history
-            // cannot be stored.
-            let mark = view.completed().filter(|mark| self.interrupted != Some(mark.epoch))?;
-            if restart("etcd was restored") {
+            let mark = view.completed()?;
+            // Restarts k3s only once for each restore, also if the history cannot be stored.
+            let has_restarted = self.interrupted == Some(mark.epoch);
+            if !has_restarted && restart("etcd was restored") {
                 self.interrupted = Some(mark.epoch);
                 if let Err(failure) = store_history(paths, &History { current: Some(mark), ..view.history }) {
                     warn!("{}", failure.text);

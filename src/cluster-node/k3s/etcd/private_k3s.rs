@@ -83,7 +83,10 @@ impl PrivateK3s<'_> {
             let _: nix::Result<()> = kill(Pid::from_raw(pid), Signal::SIGTERM);
         }
         let (_, line) = self.finish(running, STOP_TIMEOUT)?;
-        result.map_err(|cause| if is_alive { cause } else { format!("k3s has ended: {line}").into() })
+        if result.is_err() && !is_alive {
+            bail!("k3s has ended: {line}");
+        }
+        result
     }
 
     fn try_corrections(&self) -> base::Result<()> {
@@ -108,8 +111,8 @@ impl PrivateK3s<'_> {
     }
 
     fn start(&self, mut command: Command) -> base::Result<Running> {
-        let spawned = self.lock.try_clone().and_then(|lock| command.stdin(lock).stderr(Stdio::piped()).spawn());
-        let mut child = spawned.map_err(|error| self.unable(&error))?;
+        let lock = self.lock.try_clone().map_err(|error| self.unable(&error))?;
+        let mut child = command.stdin(lock).stderr(Stdio::piped()).spawn().map_err(|error| self.unable(&error))?;
         // Without the pid, the next start waits for an interrupted k3s to exit, and does not kill it.
         drop(self.lock.write_all_at(child.id().to_string().as_bytes(), 0));
 

@@ -49,8 +49,8 @@ pub fn needs_own(paths: &Paths, config: &Config) -> bool {
 pub fn count_servers(paths: &Paths) -> usize {
     let peers = Document::read(paths).ok().flatten().map(|report| report.peers).unwrap_or_default();
     let is_server = Host::new(paths).config_or_warn().and_then(enabled_role) == Some(Role::Server);
-    usize::from(is_server)
-        + peers.iter().filter(|it| it.verified && it.k3s.as_deref() == Some(Role::Server.word())).count()
+    let others = peers.iter().filter(|it| it.verified && it.k3s.as_deref() == Some(Role::Server.word())).count();
+    if is_server { others + 1 } else { others }
 }
 
 /// The members of etcd according to gossip. A `missing` node that gossip has forgotten may be a server, so it counts as

@@ -71,7 +71,8 @@ pub fn save_with_token(paths: &Paths, directory: &Path) -> base::Result<()> {
 
     let saved = run_k3s(paths, &config, &binary)?;
     let copied = write_new(&directory.join(SAVED_SNAPSHOT), |to| {
-        copy_file(&saved, to, &token).map_err(|error| reason(&error))?.map_err(base::Error::new)
+        let verdict = copy_file(&saved, to, &token).map_err(|error| reason(&error))?;
+        verdict.map_err(base::Error::new)
     });
     remove_snapshot(&saved);
     copied?;
@@ -171,8 +172,10 @@ pub(super) fn write_new(path: &Path, write: impl FnOnce(&mut dyn Write) -> base:
     let opened = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&partial);
     let mut file = opened.map_err(|error| reason(&error))?;
 
-    let result =
-        write(&mut file).and_then(|()| commit(&file, Path::new(&partial), path).map_err(|error| reason(&error).into()));
+    let mut result = write(&mut file);
+    if result.is_ok() {
+        result = commit(&file, Path::new(&partial), path).map_err(|error| reason(&error).into());
+    }
     // Only a failed write leaves this file, and the next attempt removes it, too.
     drop(fs::remove_file(&partial));
     result
@@ -193,7 +196,8 @@ pub(super) fn copy_verified(from: &mut dyn Read, to: &mut dyn Write, token: &Tok
     loop {
         piece.clear();
         if (&mut *from).take(1 << 20).read_to_end(&mut piece)? == 0 {
-            return to.flush().map(|()| verifier.finish());
+            to.flush()?;
+            return Ok(verifier.finish());
         }
         verifier.update(&piece);
         to.write_all(&piece)?;

@@ -58,8 +58,12 @@ pub(super) fn present_view(paths: &Paths) -> Result<View, Failure> {
 /// The last completed restore that this server knows of.
 pub(crate) fn last_restore(paths: &Paths) -> Option<Epoch> {
     let view = present_view(paths).ok()?;
-    let marks = view.servers.iter().filter_map(|server| server.mark).chain(view.announcement());
-    marks.chain(view.history.current).filter(|mark| mark.after.is_some()).map(|mark| mark.epoch).max()
+    let mut marks: Vec<Mark> = view.servers.iter().filter_map(|server| server.mark).collect();
+    marks.extend(view.announcement());
+    marks.extend(view.history.current);
+
+    let completed = marks.iter().filter(|mark| mark.after.is_some());
+    completed.map(|mark| mark.epoch).max()
 }
 
 /// The cluster of this server's etcd.

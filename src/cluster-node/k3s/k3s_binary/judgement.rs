@@ -47,11 +47,12 @@ pub(super) fn judge_binary(paths: &Paths, config: &Config, version: Version) -> 
         change.oldest_server = transition::oldest_server(paths, config);
     }
 
-    judge(&change).or_else(|objection| match objection {
+    let Err(objection) = judge(&change) else { return Ok(()) };
+    match objection {
         Objection::NeedsRestore(_) if may_prepare_restore(paths) => Ok(()),
         Objection::ServersFirst(text) => Err(Fault::Unavailable(text)),
         Objection::NeedsRestore(refusal) | Objection::Refused(refusal) => Err(Fault::Refused(refusal)),
-    })
+    }
 }
 
 /// Why the k3s that is built into the image must not start on this node's data. During a trial boot, the machine can
@@ -64,7 +65,8 @@ pub fn built_in_refusal(paths: &Paths) -> Option<Finding> {
 
     // A trial boot may have turned k3s off by the environment, so only the file counts.
     let config = config_file::read_or_warn(paths)?.config;
-    match judge(&transition::to(paths, &config, enabled_role(&config)?, store.running_version())).err()? {
+    let change = transition::to(paths, &config, enabled_role(&config)?, store.running_version());
+    match judge(&change).err()? {
         Objection::Refused(Refusal { key, message }) => {
             Some(Finding::from_message(Severity::Error, Kind::K3sBinary, key, message))
         }
@@ -74,10 +76,13 @@ pub fn built_in_refusal(paths: &Paths) -> Option<Finding> {
 
 /// The version of a binary, as far as it is known without a download.
 fn expected_version(store: &Store, binary: &Binary) -> Option<Version> {
-    store.version(Some(binary.sha256)).ok().or_else(|| match &binary.source {
+    if let Ok(version) = store.version(Some(binary.sha256)) {
+        return Some(version);
+    }
+    match &binary.source {
         Source::Url(url) => Version::of_release_url(url),
         Source::File(_) | Source::Partition(_) => None,
-    })
+    }
 }
 
 /// The version that the image's list has for a changed `k3s_version`. Fails if this image cannot apply that setting.
@@ -119,18 +124,22 @@ pub fn judge_settings(paths: &Paths, merged_node_yaml: &[u8]) -> base::Result<()
         Platform::Container => program().and_then(|program| subprocess::version(&program)),
     };
 
-    judge(&planned_transition(paths, &active.config, &new.config, role, version)).or_else(|objection| match objection {
+    let change = planned_transition(paths, &active.config, &new.config, role, version);
+    let Err(objection) = judge(&change) else { return Ok(()) };
+    match objection {
         Objection::NeedsRestore(_) if may_prepare_restore(paths) => Ok(()),
         Objection::ServersFirst(_) => Ok(()),
         Objection::NeedsRestore(refusal) | Objection::Refused(refusal) => Err(refusal.message.into()),
-    })
+    }
 }
 
 /// The warning for a node.yaml that changes `node-taint`, which k3s applies only when a node first joins.
 pub fn ignored_taints(paths: &Paths, merged_node_yaml: &[u8]) -> Option<String> {
     let taints = |config: Config| [config.k3s.server, config.k3s.agent].map(|mut options| options.remove("node-taint"));
     // A node.yaml that does not load is no error here: the change may be its repair.
-    let is_changed = taints(config_file::load(paths).ok()?) != taints(parse(paths, merged_node_yaml)?.config);
+    let active = config_file::load(paths).ok()?;
+    let new = parse(paths, merged_node_yaml)?.config;
+    let is_changed = taints(active) != taints(new);
     let text =
         "node-taint has no effect on a node that has joined Kubernetes; for such a node, use 'kubectl taint node'";
     (is_changed && transition::has_joined(paths)).then(|| text.to_owned())

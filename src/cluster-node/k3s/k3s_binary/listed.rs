@@ -82,7 +82,8 @@ fn failed_trial(paths: &Paths) -> Option<Version> {
 
 /// Stores the release of the last trial permanently, if that release is in the list and has failed.
 pub(super) fn record_failure(paths: &Paths) -> std::io::Result<()> {
-    failed_trial(paths).map_or(Ok(()), |failed| K3S_FAILED.write(paths, &Some(failed)))
+    let Some(failed) = failed_trial(paths) else { return Ok(()) };
+    K3S_FAILED.write(paths, &Some(failed))
 }
 
 /// The warning about a k3s that gets no more patches.
@@ -141,7 +142,10 @@ impl<'a> Chooser<'a> {
         }
 
         let selected = store.selected();
-        let binary_before_trial = trial.filter(|trial| selected == Some(trial.binary)).and_then(|trial| trial.previous);
+        let binary_before_trial = match trial {
+            Some(trial) if selected == Some(trial.binary) => trial.previous,
+            _ => None,
+        };
         let own = binary_before_trial.or(selected).and_then(|binary| self.version(store, binary));
         // A busy machine may fail to execute the selected binary for its version. It keeps its last choice, and must
         // not count as a machine without k3s.

@@ -87,12 +87,10 @@ pub fn select_at_boot(paths: &Paths, file: &NodeYaml) {
     let last = store.last_selected();
     // A binary that is on trial stays selected. Only the unit may end a trial, because the image's k3s may be too old
     // for the data by now.
-    let on_trial = K3S_TRIAL
-        .intact(paths)
-        .flatten()
-        .map(|trial| trial.binary)
-        .filter(|binary| last == Some(*binary) && stored.contains(binary));
-    let binary = on_trial.or_else(|| k3s_binary::select_at_boot(&file.k3s_binary, &stored, last, store.has_program()));
+    let binary = match K3S_TRIAL.intact(paths).flatten() {
+        Some(trial) if last == Some(trial.binary) && stored.contains(&trial.binary) => Some(trial.binary),
+        _ => k3s_binary::select_at_boot(&file.k3s_binary, &stored, last, store.has_program()),
+    };
 
     // A full disk must not keep the selected k3s from running. The next boot selects again.
     drop(store.record(binary));
@@ -164,7 +162,8 @@ pub fn fingerprint(paths: &Paths) -> String {
 /// Whether the program `k3s` is known to have the minor version that this node's data last ran with.
 pub fn has_minor_of_data(paths: &Paths) -> bool {
     let last = node::state::stored::K3S_SETUP.intact(paths).and_then(|setup| setup.version);
-    last.is_some_and(|last| Store::new(paths).running_version().is_some_and(|own| own.minor == last.minor))
+    let Some(last) = last else { return false };
+    Store::new(paths).running_version().is_some_and(|own| own.minor == last.minor)
 }
 
 /// Runs the unit `k3s-binary`. A change of the k3s that node.yaml names restarts the unit.
@@ -193,7 +192,7 @@ pub fn fetch(paths: &Paths, run_checks: RunChecks, ask: AskMembers) -> Result<()
     loop {
         let document = Document::read(paths).ok().flatten();
         let facts = host.facts(document.as_ref());
-        host.follow_list(&mut keeper, &facts);
+        host.choose_release(&mut keeper, &facts);
 
         let waits_for_mesh = if facts.stored.is_empty() { false } else { !host.serve(document.as_ref())? };
         let action = match keeper.next(&facts) {
@@ -265,7 +264,7 @@ impl Host<'_> {
 
     /// Chooses a release from the list if that is due. If the wanted binary has changed, replaces `keeper` by a state
     /// machine for the new binary.
-    fn follow_list(&mut self, keeper: &mut Keeper, facts: &Facts) {
+    fn choose_release(&mut self, keeper: &mut Keeper, facts: &Facts) {
         let interval = if facts.has_program { CHOICE_INTERVAL } else { CHOICE_INTERVAL_WITHOUT_K3S };
         // A new choice must not interrupt a switch that is under way.
         let is_due = self.chosen_at.is_none_or(|chosen_at| chosen_at.elapsed() >= interval && keeper.is_at_rest(facts));
@@ -279,8 +278,8 @@ impl Host<'_> {
 
         let wanted = chooser.choice.release().map(|release| release.binary.clone());
         if wanted != self.wanted {
-            *keeper =
-                Keeper::resume(wanted.clone().map_or(K3sBinary::Unnamed, K3sBinary::Any), keeper.trial().cloned());
+            let setting = wanted.clone().map_or(K3sBinary::Unnamed, K3sBinary::Any);
+            *keeper = Keeper::resume(setting, keeper.trial().cloned());
             self.wanted = wanted;
         }
     }
@@ -358,12 +357,18 @@ impl Host<'_> {
                 Some(wanted) => self.receive(wanted, origin),
                 None => Ok(()),
             },
-            Action::Judge(binary) => self.require_turn().and_then(|()| self.judge(Some(binary))),
+            Action::Judge(binary) => {
+                self.require_turn()?;
+                self.judge(Some(binary))
+            }
             Action::TakeLease => {
                 let grant = lease::take(self.paths, &self.config()?, Reason::K3sBinary, Urgency::Owner)
                     .map_err(|obstacle| Fault::Unavailable(obstacle.to_string()))?;
                 // The release may have failed on the machine that has had the lease until now.
-                self.require_turn().inspect_err(|_| lease::release(self.paths, Reason::K3sBinary))?;
+                if let Err(fault) = self.require_turn() {
+                    lease::release(self.paths, Reason::K3sBinary);
+                    return Err(fault);
+                }
                 if grant.stops_api {
                     warn!("the cluster has no spare server, so the API of Kubernetes stops while k3s restarts");
                 }

@@ -108,7 +108,10 @@ impl Store {
         match binary {
             _ if self.last_selected() == binary => Ok(()),
             Some(binary) => files::replace(&file, &binary.to_string(), false, Location::State),
-            None => fs::remove_file(file).and_then(|()| File::open(&self.directory)?.sync_all()),
+            None => {
+                fs::remove_file(file)?;
+                File::open(&self.directory)?.sync_all()
+            }
         }
     }
 
@@ -155,7 +158,9 @@ impl Store {
             let to = self.unpacked.join("removed");
             // A failure only wastes space until a later call.
             drop(fs::remove_dir_all(&to));
-            drop(fs::rename(from, &to).and_then(|()| fs::remove_dir_all(to)));
+            if fs::rename(from, &to).is_ok() {
+                drop(fs::remove_dir_all(to));
+            }
         }
     }
 
@@ -195,7 +200,8 @@ impl Store {
         }
 
         let mut header = [0; program::HEADER_BYTES];
-        file.read_at(&mut header, 0).and_then(|_| file.sync_all()).map_err(unwritable)?;
+        file.read_at(&mut header, 0).map_err(unwritable)?;
+        file.sync_all().map_err(unwritable)?;
         match program::obstacle(&header, ARCHITECTURE) {
             Some(cause) => Err(Fault::Unusable(cause)),
             None => Ok(()),

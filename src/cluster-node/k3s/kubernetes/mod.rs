@@ -48,9 +48,12 @@ pub(crate) fn name(paths: &Paths, config: &Config, role: Role) -> Result<String,
 
 /// Reads one of k3s's kubeconfigs, and the files that it names.
 pub(crate) fn read_kubeconfig(paths: &Paths, file: &str) -> base::Result<Kubeconfig> {
-    let read = |file: &str| fs::read(paths.resolve(Path::new(file))).map_err(|error| reason(&error).into());
-    let parsed = read(file).and_then(|text| Kubeconfig::parse(&String::from_utf8_lossy(&Zeroizing::new(text)), read));
-    parsed.map_err(|cause| format!("{file}: {cause}; 'initctl restart k3s' writes it again").into())
+    let unusable =
+        |cause: base::Error| base::Error::from(format!("{file}: {cause}; 'initctl restart k3s' writes it again"));
+    let read = |path: &str| fs::read(paths.resolve(Path::new(path))).map_err(|error| base::Error::from(reason(&error)));
+
+    let content = Zeroizing::new(read(file).map_err(unusable)?);
+    Kubeconfig::parse(&String::from_utf8_lossy(&content), read).map_err(unusable)
 }
 
 /// The API, with one set of credentials.

@@ -236,7 +236,10 @@ fn links(interface: &str) -> (Option<Link>, Vec<Network>) {
 /// up, and sends nothing.
 fn is_routed(address: Ipv4Addr) -> bool {
     let looked_up = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).and_then(|socket| socket.connect((address, 443)));
-    !looked_up.is_err_and(|error| error.kind() == ErrorKind::NetworkUnreachable)
+    match looked_up {
+        Ok(()) => true,
+        Err(error) => error.kind() != ErrorKind::NetworkUnreachable,
+    }
 }
 
 /// A machine-id of 32 hexadecimal digits that is derived from the node's `id`, so no other node has it.

@@ -54,6 +54,7 @@ fn attempt(scratch: &Path) -> io::Result<()> {
 
     // A successful mount is not enough: some file systems refuse the first write.
     let written = fs::write(merged.join("file"), "x");
-    let gone = umount2(&merged, MntFlags::MNT_DETACH);
-    written.and(gone.map_err(io::Error::from))
+    let unmounted = umount2(&merged, MntFlags::MNT_DETACH);
+    written?;
+    unmounted.map_err(io::Error::from)
 }

@@ -45,7 +45,8 @@ impl Plan {
         let mut arguments = Vec::new();
 
         // If there is an obstacle that cannot be repaired, nothing is changed.
-        self.judge(&plan(&self.inspect(paths, None, Vec::new()), &failed_fixes), false)?;
+        let untouched = self.inspect(paths, None, Vec::new());
+        self.judge(&plan(&untouched, &failed_fixes), false)?;
         let mut overlay = overlayfs_probe::probe(paths)?;
         let mut facts = self.inspect(paths, Some(overlay.clone()), Vec::new());
 

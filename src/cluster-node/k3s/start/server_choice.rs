@@ -83,10 +83,13 @@ pub(super) fn choose_start(paths: &Paths, plan: &Plan, has_data: bool) -> Result
                 store_silent(paths, server, stored.server());
                 return Ok(Start::Join(server));
             }
-            (Decision::Begin, _) if founding.as_mut().is_some_and(|it| it.must_wait(document.as_ref())) => {
+            (Decision::Begin, _) => {
+                let Some(founding) = &mut founding else { return Ok(Start::ClusterInit) };
+                if !founding.must_wait(document.as_ref()) {
+                    return Ok(Start::ClusterInit);
+                }
                 Some(POLL_INTERVAL)
             }
-            (Decision::Begin, _) => return Ok(Start::ClusterInit),
             (Decision::Elect, Some(election)) => match election.turn(document.as_ref())? {
                 Ok(()) => return Ok(Start::ClusterInit),
                 Err(pause) => pause,
@@ -119,10 +122,9 @@ pub(super) fn choose_start(paths: &Paths, plan: &Plan, has_data: bool) -> Result
 
 /// Whether `server` is the address of an expelled node, while this node is a member.
 fn is_expelled(paths: &Paths, plan: &Plan, server: Ipv4Addr) -> bool {
-    Node::with_config(paths, &plan.config).is_ok_and(|node| {
-        let is_member = node.expelled.of(node.identity.node_id()).is_none();
-        is_member && node.expelled.iter().any(|one| mesh::address::address(&one.node_id, node.subnet, 0) == server)
-    })
+    let Ok(node) = Node::with_config(paths, &plan.config) else { return false };
+    let is_member = node.expelled.of(node.identity.node_id()).is_none();
+    is_member && node.expelled.iter().any(|it| mesh::address::address(&it.node_id, node.subnet, 0) == server)
 }
 
 /// Waits until k3s on `server` serves the cluster's CA certificates. A new server that joins earlier exits at once. An
@@ -146,14 +148,17 @@ pub(super) fn wait_for(server: Ipv4Addr) {
 
 /// Waits until a file in the directory has been written, or until `pause` has passed.
 fn wait_for_change(watch: &Inotify, pause: Option<Duration>) {
-    // Rounded up: waking a millisecond early would cause an additional read.
-    let limit = pause
-        .and_then(|pause| i32::try_from(pause.as_millis() + 1).ok())
-        .and_then(|millis| PollTimeout::try_from(millis).ok())
-        .unwrap_or(PollTimeout::NONE);
+    let limit = pause.and_then(poll_timeout).unwrap_or(PollTimeout::NONE);
     if poll(&mut [PollFd::new(watch.as_fd(), PollFlags::POLLIN)], limit).is_ok_and(|ready| ready > 0) {
         drop(watch.read_events());
     }
+}
+
+/// `None` if `pause` is too long for `poll`.
+fn poll_timeout(pause: Duration) -> Option<PollTimeout> {
+    // Rounded up: waking a millisecond early would cause an additional read.
+    let millis = i32::try_from(pause.as_millis() + 1).ok()?;
+    PollTimeout::try_from(millis).ok()
 }
 
 /// Watches the directory of `file`, which it creates if needed.

@@ -130,7 +130,8 @@ impl Running {
                 http_hook::send(get, &host, until.saturating_duration_since(Instant::now()))
             }
             Hook::Sleep(time) => {
-                self.wait(Instant::now().checked_add(*time).map_or(until, |end| end.min(until)));
+                let end = Instant::now().checked_add(*time).unwrap_or(until);
+                self.wait(end.min(until));
                 Ok(())
             }
         }
@@ -155,9 +156,10 @@ impl Running {
 
         match run::output(&mut command, "", until).map_err(|error| format!("{runtime}: {error}"))? {
             Some(output) if output.status.success() || !self.is_alive() => Ok(()),
-            Some(output) => {
-                Err(output.err.lines().last().map_or_else(|| output.status.to_string(), str::to_owned).into())
-            }
+            Some(output) => match output.err.lines().last() {
+                Some(line) => Err(line.into()),
+                None => Err(output.status.to_string().into()),
+            },
             None => Err("it was not done in time".into()),
         }
     }
@@ -169,11 +171,10 @@ impl Running {
             return node.ok_or_else(|| "the address of this node is unknown".into());
         }
         // setns moves only the calling thread. The request comes from the node, as kubelet's would.
-        thread::spawn(move || address_in(&namespace))
-            .join()
-            .ok()
-            .flatten()
-            .ok_or_else(|| "the pod has no IPv4 address".into())
+        match thread::spawn(move || address_in(&namespace)).join() {
+            Ok(Some(address)) => Ok(address),
+            Ok(None) | Err(_) => Err("the pod has no IPv4 address".into()),
+        }
     }
 }
 

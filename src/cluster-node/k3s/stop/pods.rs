@@ -82,8 +82,15 @@ impl Pods {
 
     /// Kills each container that has a process which `selects` accepts. Returns the names of those processes.
     pub fn kill_containers(&self, selects: impl Fn(i32) -> bool) -> Vec<String> {
-        let selected = self.pod_processes().into_iter().filter(|pid| selects(*pid));
-        selected.filter_map(|pid| self.kill_container(pid)).collect()
+        let mut names = Vec::new();
+        for pid in self.pod_processes() {
+            if selects(pid)
+                && let Some(name) = self.kill_container(pid)
+            {
+                names.push(name);
+            }
+        }
+        names
     }
 
     /// Kills all processes in the cgroup of `pid`. Returns the name of that process; `None` if it has exited.

@@ -57,7 +57,8 @@ pub(super) async fn serve(paths: Paths, listener: TcpListener) {
         }
         let of_client = clients.iter().filter(|(_, client)| *client == from.ip()).count();
         if clients.len() < MAX_CONNECTIONS && of_client < MAX_CONNECTIONS_PER_CLIENT {
-            clients.push((connections.spawn(forward(paths.clone(), stream)).id(), from.ip()));
+            let task = connections.spawn(forward(paths.clone(), stream));
+            clients.push((task.id(), from.ip()));
         }
     }
 }

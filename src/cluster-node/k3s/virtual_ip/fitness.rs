@@ -20,7 +20,7 @@ const KUBELET_TIMEOUT: Duration = Duration::from_secs(3);
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Publishes the fitness of this node for ever. A drain is not considered.
-pub(super) async fn follow(paths: Paths, sender: watch::Sender<Fitness>) {
+pub(super) async fn publish(paths: Paths, sender: watch::Sender<Fitness>) {
     loop {
         let is_kubelet_up = matches!(timeout(KUBELET_TIMEOUT, kubelet_is_healthy()).await, Ok(Ok(true)));
         sender.send_replace(match Document::read(&paths).ok().flatten() {

@@ -56,7 +56,11 @@ pub(crate) fn end(paths: &Paths) {
 /// Whether a handover is wanted, so that this node should not hold the address. The drain's file is checked, too,
 /// because a cordon outlasts a reboot, and the file of [`begin`] does not.
 pub(super) fn is_wanted(paths: &Paths) -> bool {
-    let offered_until = std::fs::read_to_string(paths.virtual_ip_offer()).ok().and_then(|text| text.parse().ok());
-    let is_offered = offered_until.map(Time::from_secs).is_some_and(|until| until > clock::uptime());
-    is_offered || paths.virtual_ip_handover().exists() || paths.k3s_drained().exists()
+    is_offered_for_removal(paths) || paths.virtual_ip_handover().exists() || paths.k3s_drained().exists()
+}
+
+fn is_offered_for_removal(paths: &Paths) -> bool {
+    let Ok(text) = std::fs::read_to_string(paths.virtual_ip_offer()) else { return false };
+    let Ok(expiry_secs) = text.parse() else { return false };
+    Time::from_secs(expiry_secs) > clock::uptime()
 }

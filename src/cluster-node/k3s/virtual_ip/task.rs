@@ -63,7 +63,7 @@ impl Task {
         };
 
         let runtime = node::runtime()?;
-        runtime.spawn(fitness::follow(paths.clone(), sender));
+        runtime.spawn(fitness::publish(paths.clone(), sender));
         let thread = thread::Builder::new().name("virtual-ip".into()).spawn(move || runtime.block_on(candidate.run()));
         let failed = |error| Failure::internal(format!("unable to start a thread: {error}; trying again"));
         Ok(Some(Task { must_stop, thread: Some(thread.map_err(failed)?) }))
@@ -73,7 +73,9 @@ impl Task {
 impl Drop for Task {
     fn drop(&mut self) {
         self.must_stop.store(true, Ordering::Relaxed);
-        drop(self.thread.take().map(JoinHandle::join));
+        if let Some(thread) = self.thread.take() {
+            drop(thread.join());
+        }
     }
 }
 
@@ -130,7 +132,8 @@ impl Candidate {
         let index = lan.index;
         let result = self.elect(lan, &socket, &links).await;
         proxy.shutdown().await;
-        result.and(links.remove_virtual_ip(index).await)
+        let removed = links.remove_virtual_ip(index).await;
+        result.and(removed)
     }
 
     async fn elect(&mut self, mut lan: Lan, socket: &ArpSocket, links: &Links) -> io::Result<()> {

@@ -47,8 +47,9 @@ impl Task for Replicator {
     fn look(&mut self, host: &Host) {
         let Some((alive, stable_for)) = self.due.take() else { return };
         let Some(config) = host.config_or_warn() else { return };
+        let Some(api) = admin(&host.paths, config) else { return };
 
-        if admin(&host.paths, config).is_some_and(|api| reconcile(&api, &alive, stable_for)) {
+        if reconcile(&api, &alive, stable_for) {
             self.schedule.record_change(self.started.elapsed());
         }
     }

@@ -50,7 +50,10 @@ impl Task for Contact {
         let Some(config) = host.config_or_warn() else { return };
         let paths = &host.paths;
         let api = Api::of_kubelet(paths, config).ok().flatten();
-        let has_reached = api.as_ref().is_some_and(|api| is_answer(&readiness::refresh(paths, api, deadline())));
+        let has_reached = match &api {
+            Some(api) => is_answer(&readiness::refresh(paths, api, deadline())),
+            None => false,
+        };
 
         // No outage counts if the API answers or k3s is stopped. Nor does one count on a member of etcd: it is its own
         // server, and its restart could cost the quorum.

@@ -78,8 +78,9 @@ impl Observer {
             Err(cause) => return Some(Observation::Rejected(cause)),
         };
 
-        let own_servers = usize::from(enabled_role(&config)? == Role::Server);
-        let servers = own_servers + living_servers(&self.paths).unwrap_or_default().len();
+        let role = enabled_role(&config)?;
+        let other_servers = living_servers(&self.paths).unwrap_or_default().len();
+        let servers = if role == Role::Server { other_servers + 1 } else { other_servers };
         Some(Observation::Enabled { servers, pods: self.pods(&config) })
     }
 
@@ -175,7 +176,8 @@ pub fn implied(paths: &Paths) -> Option<Expectation> {
 
     // A server whose k3s is part of the image may have got another k3s. "unknown" matches no fingerprint, so it counts
     // as changed.
-    let server_program = (role != Some(Role::Agent) && !demand.has_own_program).then(|| "unknown".to_owned());
+    let may_have_changed = role != Some(Role::Agent) && !demand.has_own_program;
+    let server_program = may_have_changed.then(|| "unknown".to_owned());
     Some(Expectation { server_program, probe_image: sandbox_image(paths), ..Expectation::default() })
 }
 
@@ -198,7 +200,9 @@ pub fn expectation(paths: &Paths) -> Option<(Expectation, Observer)> {
     loop {
         let observation = observer.observe()?;
         let is_full = observation.pods().is_ok_and(|pods| pods.is_full);
-        best = Expectation::of(&observation, observer.image.clone(), server_program.clone()).or(best);
+        if let Some(latest) = Expectation::of(&observation, observer.image.clone(), server_program.clone()) {
+            best = Some(latest);
+        }
 
         let has_probe = best.as_ref().is_some_and(|it| it.probe_image == observer.image);
         if has_probe || is_full || began.elapsed() >= PROBE_TIMEOUT {

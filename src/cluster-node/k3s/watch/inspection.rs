@@ -87,8 +87,10 @@ pub fn stored(paths: &Paths) -> Inspection {
 
 /// The stored inspection, if it has read everything and is younger than `FRESH_AGE`; otherwise a new one.
 pub fn recent(paths: &Paths, config: &Config) -> Inspection {
-    let last = STORED.intact(paths).filter(|last| last.scope == Scope::Everything && last.is_younger_than(FRESH_AGE));
-    last.map_or_else(|| fresh(paths, config), |last| last.inspection)
+    match STORED.intact(paths) {
+        Some(last) if last.scope == Scope::Everything && last.is_younger_than(FRESH_AGE) => last.inspection,
+        _ => fresh(paths, config),
+    }
 }
 
 /// Inspects the whole cluster now.
@@ -119,14 +121,23 @@ pub fn strict_budgets(paths: &Paths, config: &Config) -> Option<Vec<String>> {
 /// The members, as the agent has last reported them.
 pub(super) fn members(paths: &Paths) -> Option<Members> {
     let Document { own, peers, missing, .. } = Document::read(paths).ok()??;
-    let verified = || peers.iter().filter(|peer| peer.verified);
-    let names = verified().map(|peer| &peer.name).chain(missing.iter().map(|it| &it.name)).chain([&own.name]);
-    let alive = verified().filter(|peer| peer.status == Status::Alive.word()).filter_map(|peer| peer.address);
-    Some(Members {
-        names: names.map(|name| name.to_ascii_lowercase()).collect(),
-        alive: alive.chain([own.address]).map(|address| address.to_string()).collect(),
-        outer: verified().filter_map(|peer| Some(peer.endpoint?.ip().to_string())).collect(),
-    })
+    let mut members = Members::default();
+    members.names.insert(own.name.to_ascii_lowercase());
+    members.alive.insert(own.address.to_string());
+    members.names.extend(missing.iter().map(|it| it.name.to_ascii_lowercase()));
+
+    for peer in peers.iter().filter(|peer| peer.verified) {
+        members.names.insert(peer.name.to_ascii_lowercase());
+        if let Some(address) = peer.address
+            && peer.status == Status::Alive.word()
+        {
+            members.alive.insert(address.to_string());
+        }
+        if let Some(endpoint) = peer.endpoint {
+            members.outer.insert(endpoint.ip().to_string());
+        }
+    }
+    Some(members)
 }
 
 /// Reads and judges the cluster. Only a server stores the result, because nothing would renew it on an agent.
@@ -178,8 +189,12 @@ impl Reading {
 
         if let Some(Stored { mut focus, .. }) = last {
             let known = workloads.as_ref().and_then(|result| result.as_ref().ok());
-            focus.extend(known.into_iter().flat_map(Workloads::suspects).chain(warnings::suspects(&objects, members)));
-            objects.pods = reader.pods(focus::requests(&focus, known.map_or(&[], |it| &it.all)))?;
+            if let Some(known) = known {
+                focus.extend(known.suspects());
+            }
+            focus.extend(warnings::suspects(&objects, members));
+            let pod_requests = focus::requests(&focus, known.map_or(&[], |it| &it.all));
+            objects.pods = reader.pods(pod_requests)?;
         }
         Ok(Reading { objects, workloads })
     }

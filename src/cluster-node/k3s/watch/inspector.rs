@@ -80,8 +80,8 @@ impl Task for Rounds {
 
 impl Inspector {
     fn run_round(&mut self, paths: &Paths, config: &Config, alive: &BTreeSet<String>) -> Result<(), api::Error> {
-        // Skips the round if PID 1 has a unit k3s that is not up.
-        if supervisor::state("k3s").is_some_and(|state| ![ActiveState::Active, ActiveState::NotFound].contains(&state))
+        if let Some(state) = supervisor::state("k3s")
+            && !matches!(state, ActiveState::Active | ActiveState::NotFound)
         {
             return Ok(());
         }
@@ -93,8 +93,8 @@ impl Inspector {
         let own = report.own.address.to_string();
         let lease = admin.list(&lease::read(), deadline())?.pop().unwrap_or_default();
         let claims = self.candidate.claims(&lease, &own, alive, clock::uptime());
-        let renewal =
-            lease::write(&lease, &own, &stamp(clock::clocks().unix().millis()), validity(config.alerts().after));
+        let now = stamp(clock::clocks().unix().millis());
+        let renewal = lease::write(&lease, &own, &now, validity(config.alerts().after));
         let written = if claims { Some(admin.send(&renewal, deadline())) } else { None };
 
         // If the API refuses all writes, no server can get the Lease. Each server then acts as its holder, and inspects

@@ -28,10 +28,11 @@ impl Reader {
     pub(super) fn find(paths: &Paths, config: &Config, timeout: Duration) -> Option<Reader> {
         let kubelet = Api::of_kubelet(paths, config).ok()??;
         let admin = Api::of_admin(paths, config).ok()?;
-        let client_for = |file| kubelet.with_credentials(file).map(|component| admin.clone().unwrap_or(component));
+        let proxy = kubelet.with_credentials(PROXY_KUBECONFIG)?;
+        let controller = kubelet.with_credentials(CONTROLLER_KUBECONFIG)?;
         Some(Reader {
-            proxy: client_for(PROXY_KUBECONFIG)?,
-            controller: client_for(CONTROLLER_KUBECONFIG)?,
+            proxy: admin.clone().unwrap_or(proxy),
+            controller: admin.clone().unwrap_or(controller),
             admin,
             timeout,
         })
@@ -77,7 +78,7 @@ impl Reader {
             }
             workloads.helm.jobs = admin.list(&helm_jobs::jobs(), until)?;
 
-            workloads.exclude(&join(Some(namespaces))?);
+            workloads.exclude(&answer_of(namespaces)?);
             if let Some(request) = workloads.helm.pods_request() {
                 workloads.helm.pods = admin.list(&request, until)?;
             }
@@ -93,6 +94,9 @@ impl Reader {
 }
 
 /// Waits for the list that a thread reads. Without a thread, the list is empty.
-pub(super) fn join<T>(thread: Option<ScopedJoinHandle<'_, Result<Vec<T>, api::Error>>>) -> Result<Vec<T>, api::Error> {
-    thread.map_or(Ok(Vec::new()), answer_of)
+fn join<T>(thread: Option<ScopedJoinHandle<'_, Result<Vec<T>, api::Error>>>) -> Result<Vec<T>, api::Error> {
+    match thread {
+        Some(thread) => answer_of(thread),
+        None => Ok(Vec::new()),
+    }
 }

@@ -62,7 +62,8 @@ pub fn condition(paths: &Paths, config: &Config, recent: bool) -> Option<Conditi
     {
         condition
     } else {
-        let answer = ask(paths, role, &Api::of_kubelet(paths, config).ok()??)?;
+        let api = Api::of_kubelet(paths, config).ok()??;
+        let answer = ask(paths, role, &api)?;
         let startup = if answer.ready == Some(true) { None } else { Startup::read(paths) };
         Condition { starting: startup.and_then(Startup::pending_step), ..answer }
     };

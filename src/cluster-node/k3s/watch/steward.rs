@@ -8,8 +8,8 @@ use log::{info, warn};
 use tokio::time::{sleep, timeout};
 
 use super::inspection;
-use super::reader::{Reader, join};
-use crate::drain::client::in_parallel;
+use super::reader::Reader;
+use crate::drain::client::{answer_of, in_parallel};
 use crate::installation::enabled_role;
 use crate::kubernetes::{Api, REQUEST_TIMEOUT, deadline};
 use crate::stale_nodes;
@@ -51,7 +51,8 @@ impl Task for Stewardship {
             }
 
             self.due_at = self.started.elapsed();
-            if inspection::members(paths).is_some_and(|members| self.steward.is_due(self.due_at, members.alive))
+            let Some(members) = inspection::members(paths) else { continue };
+            if self.steward.is_due(self.due_at, members.alive)
                 && let Some(host) = server_or_rest(paths).await
             {
                 // Watches the agent's report from now on, to react at once: requests to a dead node's pods are lost
@@ -87,14 +88,16 @@ fn run_round(paths: &Paths, config: &Config, steward: &mut Steward, now: Duratio
     let api = admin(paths, config);
     if let Some(api) = &api
         && steward.must_withdraw()
-        && withdrawals(api, steward).is_ok_and(|chores| perform(api, chores))
+        && let Ok(chores) = withdrawals(api, steward)
+        && perform(api, chores)
     {
         steward.record_withdrawal();
     }
     let are_corrected = correct_nodes(paths, config).unwrap_or(false);
 
     if let Some(api) = api
-        && let Some(Ok(objects)) = Reader::find(paths, config, REQUEST_TIMEOUT).map(|it| it.objects(true, false))
+        && let Some(reader) = Reader::find(paths, config, REQUEST_TIMEOUT)
+        && let Ok(objects) = reader.objects(true, false)
     {
         let view = View { nodes: objects.nodes, pods: objects.pods, has_all_pods: true, ..View::default() };
         let arguments = config.k3s.server.get("kube-apiserver-arg").map(ToString::to_string).unwrap_or_default();
@@ -125,7 +128,7 @@ fn withdrawals(api: &Api, steward: &Steward) -> Result<Vec<Chore>, api::Error> {
         let services = scope.spawn(|| api.list(&requests::services(), deadline()));
         let slices = scope.spawn(|| api.list(&requests::endpoint_slices(), deadline()));
         let nodes = api.list(&requests::nodes(), deadline())?;
-        Ok(steward.withdrawals(&api.node, &nodes, &join(Some(services))?, &join(Some(slices))?))
+        Ok(steward.withdrawals(&api.node, &nodes, &answer_of(services)?, &answer_of(slices)?))
     })
 }
 
