@@ -78,7 +78,7 @@ mod tests {
     }
 
     /// Each node sees all others, and moves if it has lost its address. Returns whether any node has moved.
-    fn round(nodes: &mut [Node], subnet: Subnet) -> bool {
+    fn move_losers(nodes: &mut [Node], subnet: Subnet) -> bool {
         let members: Vec<_> = nodes.iter().map(|node| member(&node.record, &node.identity)).collect();
         let mut moved = false;
         for node in nodes {
@@ -112,8 +112,8 @@ mod tests {
             }
 
             let mut nodes: Vec<Node> = std::mem::take(same).into_iter().map(|seed| Node::new(seed, subnet)).collect();
-            assert!(round(&mut nodes, subnet), "{:?}", addresses(&nodes));
-            assert!(!round(&mut nodes, subnet), "{:?}", addresses(&nodes));
+            assert!(move_losers(&mut nodes, subnet), "{:?}", addresses(&nodes));
+            assert!(!move_losers(&mut nodes, subnet), "{:?}", addresses(&nodes));
             let first = nodes.iter().min_by_key(|node| node.record.node_id.clone()).unwrap();
             assert_eq!(first.record.address, at);
             assert_eq!(first.attempt, 0);
@@ -131,8 +131,11 @@ mod tests {
         let subnet: Subnet = "10.99.0.0/28".parse().unwrap();
         for crowd in 0..2 {
             let mut nodes: Vec<Node> = (0..7).map(|n| Node::new(1000 + crowd * 7 + n, subnet)).collect();
-            let rounds = (1..).take(40).find(|_| !round(&mut nodes, subnet)).expect("an end");
-            assert!(rounds <= 12, "{rounds} rounds");
+            let mut rounds = 1;
+            while move_losers(&mut nodes, subnet) {
+                rounds += 1;
+                assert!(rounds <= 12, "{rounds} rounds");
+            }
 
             let all = addresses(&nodes);
             for node in &nodes {

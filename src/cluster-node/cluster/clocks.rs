@@ -164,8 +164,8 @@ impl Comparison {
     /// clocks within an hour of it. Exactly half is enough if this node has a time server.
     pub fn is_confirmed(&self) -> bool {
         let near = self.all().filter(|other| other.unix_ms.abs_diff(self.own.unix_ms) <= CERTIFICATE_SKEW_MS).count();
-        let tie_breaker = usize::from(self.own.source == Source::Server);
-        2 * near + tie_breaker > self.all().count()
+        let far = self.all().count() - near;
+        if self.own.source == Source::Server { near >= far } else { near > far }
     }
 
     /// The error with its remedy, if this node's clock is so far off that it would refuse the certificates of every

@@ -164,8 +164,9 @@ mod tests {
             let messages: Vec<String> =
                 roster.update(&members, Time::from_secs(1)).iter().map(ToString::to_string).collect();
 
-            assert_eq!(roster.original().map(|original| &*original.name), is_copy.then_some(&*twin.name), "{node:?}");
-            assert_eq!(roster.desired(25).len(), usize::from(!is_copy), "{node:?}");
+            let (expected_original, expected_peers) = if is_copy { (Some(&*twin.name), 0) } else { (None, 1) };
+            assert_eq!(roster.original().map(|original| &*original.name), expected_original, "{node:?}");
+            assert_eq!(roster.desired(25).len(), expected_peers, "{node:?}");
             assert_eq!(
                 messages.iter().any(|line| line.starts_with("unable to have tunnels: this node has the identity of a")),
                 is_copy

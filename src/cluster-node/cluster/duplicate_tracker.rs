@@ -26,13 +26,12 @@ impl DuplicateTracker {
         let copies: Vec<Record> =
             duplicates(members, |name| refused.contains(&name), local).map(|(_, record)| record).collect();
 
-        let newest = copies.iter().map(|record| record.generation).max();
-        if newest.is_none() {
+        let Some(newest) = copies.iter().map(|record| record.generation).max() else {
             return self.highest_generation.take();
-        }
+        };
 
-        self.highest_generation = self.highest_generation.max(newest);
+        self.highest_generation = self.highest_generation.max(Some(newest));
         let is_original = own.settled && copies.iter().all(|record| !record.settled);
-        if is_original { newest.filter(|newest| *newest >= own.generation) } else { None }
+        if is_original && newest >= own.generation { Some(newest) } else { None }
     }
 }

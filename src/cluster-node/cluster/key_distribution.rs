@@ -130,7 +130,9 @@ impl KeyDistribution {
             let name = member.name.clone();
             match member.status {
                 Status::Alive => match Record::decode(&name, &member.tags, keyring) {
-                    Ok(record) => drop(distribution.named.insert(name, record.keys)),
+                    Ok(record) => {
+                        distribution.named.insert(name, record.keys);
+                    }
                     Err(_) => distribution.unrecorded.push(name),
                 },
                 Status::Leaving | Status::Left => distribution.left.push(name),
@@ -158,9 +160,14 @@ impl KeyDistribution {
 
     /// One obstacle for all failed members and one for all that have left: they would miss a change made now.
     pub fn away(&self) -> impl Iterator<Item = Obstacle> {
-        let failed = (!self.failed.is_empty()).then(|| Obstacle::Failed(self.failed.clone()));
-        let left = (!self.left.is_empty()).then(|| Obstacle::Left(self.left.clone()));
-        failed.into_iter().chain(left)
+        let mut obstacles = Vec::new();
+        if !self.failed.is_empty() {
+            obstacles.push(Obstacle::Failed(self.failed.clone()));
+        }
+        if !self.left.is_empty() {
+            obstacles.push(Obstacle::Left(self.left.clone()));
+        }
+        obstacles.into_iter()
     }
 
     /// Fails if a member without a valid record is not listed in `serf_agents`. Any node that has a key of the cluster

@@ -83,7 +83,7 @@ impl Peering {
         // of a redirected peer also changes its relay.
         let may_change_relay = !self.redirects.is_empty() && !self.touched.is_empty();
         let is_partial = self.compared == Some(keepalive) && !may_change_relay;
-        let keys = is_partial.then(|| self.touched.clone());
+        let keys = if is_partial { Some(self.touched.clone()) } else { None };
 
         let mut selector = EndpointSelector::default();
         let mut operations = Vec::new();
@@ -213,7 +213,7 @@ mod tests {
     }
 
     /// Performs the due operations, and returns them.
-    fn follow(peering: &mut Peering, device: &mut Observed, roster: &mut Roster, alone: bool) -> Vec<Operation> {
+    fn reconcile(peering: &mut Peering, device: &mut Observed, roster: &mut Roster, alone: bool) -> Vec<Operation> {
         peering.update(roster, NOW);
         let difference = peering.difference(device, roster, 25, alone, NOW);
         let operations = difference.operations.clone();
@@ -229,8 +229,8 @@ mod tests {
         let mut device = Observed::default();
         let mut members: Vec<Member> = (2..6).map(joined).collect();
         roster.update(&members, Time::ZERO);
-        assert_eq!(follow(&mut peering, &mut device, &mut roster, false).len(), 4);
-        assert_eq!(follow(&mut peering, &mut device, &mut roster, false), []);
+        assert_eq!(reconcile(&mut peering, &mut device, &mut roster, false).len(), 4);
+        assert_eq!(reconcile(&mut peering, &mut device, &mut roster, false), []);
 
         // Another program removes two of the peers.
         let key = |seed: u8| identity(seed).wireguard_key();
@@ -238,13 +238,15 @@ mod tests {
         members[2].addr = "172.30.0.77".parse().unwrap();
         members[3].status = Status::Left;
         roster.update(&members, Time::ZERO);
-        let operations = follow(&mut peering, &mut device, &mut roster, false);
-        assert!(matches!(&operations[..], [Operation::Remove(gone), Operation::Add(spec)]
-            if *gone == key(5) && spec.key == key(4) && spec.endpoint == "172.30.0.77:51820".parse().ok()));
-        assert_eq!(follow(&mut peering, &mut device, &mut roster, false), []);
+        let operations = reconcile(&mut peering, &mut device, &mut roster, false);
+        let [Operation::Remove(gone), Operation::Add(spec)] = &operations[..] else { panic!("{operations:?}") };
+        assert_eq!(*gone, key(5));
+        assert_eq!(spec.key, key(4));
+        assert_eq!(spec.endpoint, "172.30.0.77:51820".parse().ok());
+        assert_eq!(reconcile(&mut peering, &mut device, &mut roster, false), []);
 
         peering.compare_all_next();
-        let operations = follow(&mut peering, &mut device, &mut roster, false);
+        let operations = reconcile(&mut peering, &mut device, &mut roster, false);
         assert!(matches!(&operations[..], [Operation::Add(spec)] if spec.key == key(3)), "{operations:?}");
         // With another keepalive all peers are compared.
         assert_eq!(peering.difference(&device, &roster, 58, false, NOW).operations.len(), 3);
@@ -256,25 +258,25 @@ mod tests {
         let mut peering = Peering::default();
         let mut device = Observed::default();
         roster.update(&[joined(2), joined(3), joined(4)], Time::ZERO);
-        follow(&mut peering, &mut device, &mut roster, false);
+        reconcile(&mut peering, &mut device, &mut roster, false);
 
         let mut roster = Roster::new(local());
         let mut peering = Peering::default();
         roster.inherit(&device);
         roster.update(&[joined(2)], Time::from_secs(1000));
-        assert_eq!(follow(&mut peering, &mut device, &mut roster, false), []);
+        assert_eq!(reconcile(&mut peering, &mut device, &mut roster, false), []);
         roster.update(&[joined(2), joined(3)], Time::from_secs(1001));
-        assert_eq!(follow(&mut peering, &mut device, &mut roster, false), []);
+        assert_eq!(reconcile(&mut peering, &mut device, &mut roster, false), []);
 
         // A peer that gossip has shown is closed when it leaves.
         let left = Member { status: Status::Left, ..joined(3) };
         roster.update(&[joined(2), left.clone()], Time::from_secs(1002));
         let gone = |seed: u8| Operation::Remove(identity(seed).wireguard_key());
-        assert_eq!(follow(&mut peering, &mut device, &mut roster, false), [gone(3)]);
+        assert_eq!(reconcile(&mut peering, &mut device, &mut roster, false), [gone(3)]);
 
         roster.update(&[joined(2), left], Time::from_secs(1000 + GRACE.as_secs()));
         peering.compare_all_next();
-        assert_eq!(follow(&mut peering, &mut device, &mut roster, false), [gone(4)]);
+        assert_eq!(reconcile(&mut peering, &mut device, &mut roster, false), [gone(4)]);
     }
 
     #[test]
@@ -283,16 +285,16 @@ mod tests {
         let mut peering = Peering::default();
         let mut device = Observed::default();
         roster.update(&[joined(2), joined(3)], Time::ZERO);
-        follow(&mut peering, &mut device, &mut roster, false);
+        reconcile(&mut peering, &mut device, &mut roster, false);
 
         let mut roster = Roster::new(local());
         let mut peering = Peering::default();
-        assert_eq!(follow(&mut peering, &mut device, &mut roster, true), []);
+        assert_eq!(reconcile(&mut peering, &mut device, &mut roster, true), []);
         assert_eq!(device.peers.len(), 2);
 
         roster.update(&[joined(2)], Time::ZERO);
         assert_eq!(
-            follow(&mut peering, &mut device, &mut roster, false),
+            reconcile(&mut peering, &mut device, &mut roster, false),
             [Operation::Remove(identity(3).wireguard_key())]
         );
     }

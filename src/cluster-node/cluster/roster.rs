@@ -155,7 +155,9 @@ impl Roster {
         for kept in self.kept(members, &candidates, &refused, now) {
             // An excluded peer has no grace period.
             match self.local.shuts_out(kept.record()) {
-                Some(refusal) => drop(refused.insert(kept.record().name.clone(), refusal)),
+                Some(refusal) => {
+                    refused.insert(kept.record().name.clone(), refusal);
+                }
                 None => candidates.push(kept),
             }
         }
@@ -212,7 +214,11 @@ impl Roster {
             .refused
             .values()
             .any(|refusal| matches!(refusal, Refusal::OwnAddress { .. } | Refusal::Own { settled: true }));
-        self.undisputed_since = if alone || disputed { None } else { self.undisputed_since.or(Some(now)) };
+        if alone || disputed {
+            self.undisputed_since = None;
+        } else {
+            self.undisputed_since.get_or_insert(now);
+        }
     }
 
     /// Returns the candidates that may keep their ids and keys, and refuses the others. Those that share an id, a key
@@ -417,26 +423,29 @@ impl Roster {
         }
 
         let shown: HashMap<&str, Status> = members.iter().map(|member| (member.name.as_str(), member.status)).collect();
+        let is_invalid = |name: &str| refused.get(name).is_some_and(has_grace_period) && !valid_names.contains(name);
         // The status of a peer that gossip no longer shows, or shows with an invalid record; `None` for any other.
         let status_if_lost = |name: &str| match shown.get(name) {
             None => Some(Status::Unknown),
-            Some(status) => {
-                let is_invalid = matches!(
-                    refused.get(name),
-                    Some(Refusal::Record(_) | Refusal::NoCommonKey(_) | Refusal::Older { .. })
-                );
-                (is_invalid && !valid_names.contains(name)).then_some(*status)
-            }
+            Some(status) if is_invalid(name) => Some(*status),
+            Some(_) => None,
         };
 
         let is_stale = |name: &str| matches!(refused.get(name), Some(Refusal::Older { .. }));
         self.missing
             .retain(|name, _| status_if_lost(name).is_some() && !is_stale(name) && self.verified.contains_key(name));
-        let lost = self.verified.iter().filter_map(|(name, peer)| Some((name, peer, status_if_lost(name)?)));
-        let mut is_within_grace = |name: &str| now.since(*self.missing.entry(name.to_owned()).or_insert(now)) < GRACE;
-        lost.filter(|(name, ..)| is_stale(name) || is_within_grace(name))
-            .map(|(_, peer, status)| peer.with_status(status))
-            .collect()
+        let mut kept = Vec::new();
+        for (name, peer) in &self.verified {
+            let Some(status) = status_if_lost(name) else { continue };
+            if !is_stale(name) {
+                let missing_since = *self.missing.entry(name.clone()).or_insert(now);
+                if now.since(missing_since) >= GRACE {
+                    continue;
+                }
+            }
+            kept.push(peer.with_status(status));
+        }
+        kept
     }
 
     /// The address of each peer, by its id and key.
@@ -557,6 +566,11 @@ impl Roster {
 
         deltas
     }
+}
+
+/// Whether a peer keeps its tunnel for a while after this refusal of its new record.
+fn has_grace_period(refusal: &Refusal) -> bool {
+    matches!(refusal, Refusal::Record(_) | Refusal::NoCommonKey(_) | Refusal::Older { .. })
 }
 
 /// The values that occur more than once.
@@ -795,7 +809,8 @@ mod tests {
             let before = roster.verified.get("node2").cloned();
             roster.renew(local);
             roster.update(&members, Time::ZERO);
-            !before.is_some_and(|before| std::ptr::eq(before.record(), roster.verified["node2"].record()))
+            let Some(before) = before else { return true };
+            !std::ptr::eq(before.record(), roster.verified["node2"].record())
         };
 
         let base = local().record;
@@ -951,8 +966,10 @@ mod tests {
         let mut settled = record(&large, "alpha");
         settled.address = record(&small, "").address;
         settled.settled = true;
-        let members = [member(&settled, &large), member(&record(&small, "zeta"), &small)];
-        for members in [members.clone(), members.into_iter().rev().collect::<Vec<_>>().try_into().unwrap()] {
+        let alpha = member(&settled, &large);
+        let zeta = member(&record(&small, "zeta"), &small);
+
+        for members in [[alpha.clone(), zeta.clone()], [zeta, alpha]] {
             let mut roster = Roster::new(local());
             roster.update(&members, Time::ZERO);
             assert_eq!(names(&roster), ["alpha"]);

@@ -32,7 +32,8 @@ pub fn remembered(own: &str, mut alive: Vec<String>, known: &[String], gone: &BT
     alive.sort_by_cached_key(|address| hash(own, address));
     let mut lost: Vec<String> =
         known.iter().filter(|address| !alive.contains(address) && !gone.contains(*address)).cloned().collect();
-    lost.truncate(RESERVED_LOST_SEEDS.max(MAX_SEEDS.saturating_sub(alive.len())));
+    let unused_seeds = MAX_SEEDS.saturating_sub(alive.len());
+    lost.truncate(unused_seeds.max(RESERVED_LOST_SEEDS));
     alive.truncate(MAX_SEEDS - lost.len());
     alive.append(&mut lost);
     alive
@@ -93,10 +94,10 @@ impl Search {
         let interval = interval(nodes, lost.iter().filter(|address| self.may_try(address, now)).count());
         let ready: Vec<&String> = lost.iter().filter(|address| ready_at(address) <= now).collect();
         // All nodes lose the same members at the same moment, so each node adds its own jitter to the first attempt.
-        let due = self
-            .due
-            .unwrap_or_else(|| now + Duration::from_secs(hash(own, "") % interval.as_secs()))
-            .min(now + interval);
+        let due = match self.due {
+            Some(due) => due.min(now + interval),
+            None => now + Duration::from_secs(hash(own, "") % interval.as_secs()),
+        };
         self.due = Some(due);
         if now < due {
             return None;
@@ -166,8 +167,13 @@ impl Search {
 /// The interval between two join attempts of one node. It is a whole number of seconds, and at least one.
 fn interval(nodes: usize, lost: usize) -> Duration {
     let shared = times(CLUSTER_JOIN_INTERVAL, nodes as u64);
+    if nodes > SMALL_CLUSTER_NODES {
+        return shared;
+    }
+
     let per_address = Duration::from_secs(ROUND.as_secs() / lost.max(1) as u64);
-    if nodes <= SMALL_CLUSTER_NODES { shared.min(per_address).max(Duration::from_secs(1)) } else { shared }
+    let shorter = shared.min(per_address);
+    shorter.max(Duration::from_secs(1))
 }
 
 #[cfg(test)]
@@ -208,7 +214,9 @@ mod tests {
 
             let there: Vec<_> =
                 after.into_iter().filter(|address| all.contains(address) && !here.contains(address)).collect();
-            nodes_without_seed_there += usize::from(there.is_empty());
+            if there.is_empty() {
+                nodes_without_seed_there += 1;
+            }
             known.extend(there);
         }
 
@@ -256,23 +264,27 @@ mod tests {
         let mut search = Search::default();
         let lost = addresses(1..3);
         let stranger = &lost[0];
-        let mut asked = [0, 0];
+        let mut tries_of_stranger = 0;
+        let mut tries_of_other = 0;
         let day = 24 * 3600;
 
         for now in 0..day {
             if let Some(address) = search.next("a", &lost, 2, Time::from_secs(now)) {
-                asked[usize::from(address != *stranger)] += 1;
                 if address == *stranger {
+                    tries_of_stranger += 1;
                     search.refuse(&address, Time::from_secs(now));
+                } else {
+                    tries_of_other += 1;
                 }
             }
         }
 
-        assert!((24..40).contains(&asked[0]), "{asked:?}");
+        assert!((24..40).contains(&tries_of_stranger), "{tries_of_stranger}");
         // The other address is tried every half minute.
-        assert!((2800..3000).contains(&asked[1]), "{asked:?}");
+        assert!((2800..3000).contains(&tries_of_other), "{tries_of_other}");
         assert_eq!(search.next("a", &lost[..1], 2, Time::from_secs(day)), None);
-        assert!(search.due().map(Time::secs).is_some_and(|due| due > day && due <= day + 3600));
+        let due = search.due().unwrap().secs();
+        assert!((day + 1..=day + 3600).contains(&due), "{due}");
 
         // The address is that of a member again, and then it is lost once more.
         search.retain_refusals(|_| false);

@@ -113,13 +113,11 @@ impl Sightings {
             }
 
             if let Some((record, member)) = present {
-                let hosts = record
-                    .endpoints
-                    .iter()
-                    .map(SocketAddr::ip)
-                    .chain([member.addr.to_canonical()])
-                    .chain(other_addresses::read(&member.tags, subnet));
-                let addresses: BTreeSet<SocketAddr> = hosts.map(|host| SocketAddr::new(host, member.port)).collect();
+                let mut hosts = other_addresses::read(&member.tags, subnet);
+                hosts.push(member.addr.to_canonical());
+                hosts.extend(record.endpoints.iter().map(SocketAddr::ip));
+                let addresses: BTreeSet<SocketAddr> =
+                    hosts.into_iter().map(|host| SocketAddr::new(host, member.port)).collect();
                 has_changed |= sighting.addresses.iter().ne(&addresses);
                 sighting.addresses = addresses.into_iter().collect();
                 sighting.left = false;
@@ -132,8 +130,9 @@ impl Sightings {
                 has_changed = true;
             }
 
-            // A living member with this name is refused, or is the same machine after a new installation.
-            if !status.is_some_and(is_up) && ledger.is_member(own) {
+            // A member is not missing if gossip shows its name as up: it is then refused, or was installed anew.
+            let is_name_up = status.is_some_and(is_up);
+            if !is_name_up && ledger.is_member(own) {
                 let Sighting { last_seen, left, addresses, .. } = sighting.clone();
                 // A node that is left out has another key, so a join would fail.
                 let is_left_out = !ledger.is_member(&join.node);
@@ -173,8 +172,12 @@ impl Sightings {
 
     /// The damaged state that replaces a missing `membership.json`; `None` unless this node had peers with `key`.
     pub fn lost_state(&self, key: &Secret) -> Option<Stored> {
+        if self.key != Some(key.fingerprint()) {
+            return None;
+        }
+
         let addresses = self.members.iter().filter_map(|(node, seen)| Some((node.clone(), *seen.addresses.first()?)));
-        (self.key == Some(key.fingerprint())).then(|| Stored::lost(key.clone(), addresses.collect()))
+        Some(Stored::lost(key.clone(), addresses.collect()))
     }
 
     /// The absent members with this node's name. Usually they are earlier installations on this machine.

@@ -66,10 +66,10 @@ fn min_duration(due: &Item, other: &Subject, after: Duration) -> Option<Duration
     }
 
     // Related faults must last half of `after`, because a node whose k3s merely restarts may be down for two rounds.
-    let is_related = other.node == due.subject.node
-        || (stops_pods && other.kind == Kind::K3s)
-        || (due.subject.kind.is_of_kubernetes() && is_outage(&other.kind));
-    is_related.then_some(divided(after, 2))
+    let is_on_same_node = other.node == due.subject.node;
+    let may_be_effect = stops_pods && other.kind == Kind::K3s;
+    let may_be_cause = due.subject.kind.is_of_kubernetes() && is_outage(&other.kind);
+    if is_on_same_node || may_be_effect || may_be_cause { Some(divided(after, 2)) } else { None }
 }
 
 const fn is_outage(kind: &Kind) -> bool {

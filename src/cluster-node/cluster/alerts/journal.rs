@@ -81,7 +81,9 @@ impl Subject {
 /// Whether a fault could have this id.
 pub fn is_id(id: &str) -> bool {
     let is_plain = id.len() <= MAX_KEY_CHARS && id.chars().all(is_id_letter);
-    is_plain && id.split('/').take(2).any(|part| Kind::ALL.iter().any(|kind| kind.word() == part))
+    let is_kind = |part: &str| Kind::ALL.iter().any(|kind| kind.word() == part);
+    // The kind is the first part, or the second one after the name of a node.
+    is_plain && id.split('/').take(2).any(is_kind)
 }
 
 fn is_id_letter(letter: char) -> bool {
@@ -191,7 +193,7 @@ impl Entry {
             self.lasted.saturating_add(elapsed).min(after.saturating_mul(RELAPSE_FACTOR))
         };
         if !self.is_open() && self.lasted >= after.saturating_mul(CALM_FACTOR) {
-            self.close();
+            self.settle();
         }
     }
 
@@ -214,7 +216,7 @@ impl Entry {
     }
 
     /// Settles a fault without a post.
-    pub(super) fn close(&mut self) {
+    pub(super) fn settle(&mut self) {
         // An even number of posts shows that the fault is not open.
         let posts = if self.is_open() { self.posts.saturating_add(1) } else { self.posts };
         *self = Entry { posts, version: self.version, ..Entry::default() };
@@ -259,6 +261,7 @@ pub struct Stored {
     entries: Vec<(Subject, Entry)>,
 }
 
+/// The first four bytes of the SHA-256 of the entry's JSON, as a big-endian number.
 fn digest(subject: &Subject, entry: &Entry) -> u32 {
     let hash = Sha256::digest(serde_json::to_vec(&(subject, entry)).unwrap_or_default());
     hash.iter().take(4).fold(0, |digest, byte| digest << 8 | u32::from(*byte))
@@ -399,7 +402,7 @@ impl Journal {
         let muted =
             self.faults().filter(|(subject, entry)| subject.is_muted(&entry.text, &ids)).map(|(subject, _)| subject);
         for subject in muted.cloned().collect::<Vec<_>>() {
-            self.update(&subject, Entry::close);
+            self.update(&subject, Entry::settle);
         }
         ids
     }

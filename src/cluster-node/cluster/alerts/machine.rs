@@ -157,7 +157,8 @@ impl Alerts {
             Some(polling) => polling.began + times(pause, polling.polls.into()),
             None => self.rounds.due,
         };
-        ((self.settings.has_url || self.settings.has_heartbeat) && self.view.is_some()).then_some(at)
+        let has_any_url = self.settings.has_url || self.settings.has_heartbeat;
+        if has_any_url && self.view.is_some() { Some(at) } else { None }
     }
 
     pub fn next_action(&mut self) -> Option<Action> {
@@ -251,11 +252,12 @@ impl Alerts {
 
         // While its gossip is silent, this node keeps a view only if no other node would report it.
         let reports_itself = self.settings.has_url && self.election.witness.is_none();
-        let view = view.filter(|view| !view.is_blind || reports_itself);
+        let is_blind = view.as_ref().is_some_and(|view| view.is_blind);
+        let view = if is_blind && !reports_itself { None } else { view };
 
-        let count = |view: &Option<View>| view.as_ref().map(|view| view.members.len());
         // A cluster that this node has just joined may have a sender.
-        let has_joined = count(&self.view) == Some(1) && count(&view) > Some(1);
+        let was_alone = self.view.as_ref().is_some_and(|old| old.members.len() == 1);
+        let has_joined = was_alone && view.as_ref().is_some_and(|new| new.members.len() > 1);
         let old_view = std::mem::replace(&mut self.view, view);
         // A blind view that has just become a full one counts as a new view.
         let had_view = old_view.is_some_and(|old| !old.is_blind || self.is_blind());
@@ -318,7 +320,7 @@ impl Alerts {
                             self.posts.paused_until = Time::ZERO;
                             self.heartbeats.failure = None;
                         }
-                        Delivery::NeedsHeartbeat => self.beat(now),
+                        Delivery::NeedsHeartbeat => self.send_heartbeat(now),
                         Delivery::Failing => {}
                         Delivery::Paused(seconds) => self.posts.paused_until = now + requests::pause(seconds),
                     }
@@ -358,7 +360,7 @@ impl Alerts {
             }
             Message::Entries(entries) if self.settings.has_url => {
                 self.journal.merge(entries);
-                self.spans.follow(now, &self.journal);
+                self.spans.update(now, &self.journal);
             }
             // A sender that has restarted counts its terms anew, so its term may be lower than this node's.
             Message::Handover(term) if self.election.sender.as_ref() == Some(&from) => {
@@ -401,7 +403,7 @@ impl Alerts {
             // No heartbeat is sent while a member is missing. That member may be the one with the URL for alerts, and
             // then only the lack of heartbeats tells the owner.
             if self.view.as_ref().is_some_and(|view| view.count(&[Presence::Left, Presence::Lost]) == 0) {
-                self.beat(now);
+                self.send_heartbeat(now);
             }
             return;
         }
@@ -477,12 +479,14 @@ impl Alerts {
             return;
         }
         let mut messages = round.record(&mut self.journal);
-        self.spans.follow(now, &self.journal);
+        self.spans.update(now, &self.journal);
 
         let lost = view.count(&[Presence::Lost]);
         // This node has lost at least half of the members, so the fault may be its own.
         let is_cut_off = lost >= view.count(&[Presence::Alive, Presence::Mute]);
-        self.posts.reunion_at.take_if(|at| now >= *at && !is_cut_off);
+        if !is_cut_off && self.posts.reunion_at.is_some_and(|at| now >= at) {
+            self.posts.reunion_at = None;
+        }
         self.replicate();
 
         let mut due = due::items(&self.journal, after);
@@ -498,7 +502,7 @@ impl Alerts {
             && self.journal.has_untold_flapping();
         if due.is_empty() {
             if !self.posts.owes_flapping && !self.is_blind() {
-                self.beat(began);
+                self.send_heartbeat(began);
             }
         } else if let Some(Running { since, .. }) = self.posts.running {
             if now >= since + POST_TIMEOUT {
@@ -578,7 +582,7 @@ impl Alerts {
     }
 
     /// Sends a heartbeat, if one is due.
-    fn beat(&mut self, now: Time) {
+    fn send_heartbeat(&mut self, now: Time) {
         if self.settings.has_heartbeat && self.heartbeats.is_due(now) {
             self.heartbeats.schedule_next(now, self.settings.interval());
             self.actions.push_back(Action::Heartbeat);

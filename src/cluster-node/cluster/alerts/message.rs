@@ -142,17 +142,27 @@ mod tests {
         let subject = Subject { kind: Kind::Smart, node: finding.key.clone(), key: finding.key.clone() };
         let entry = Entry { text: finding.text.clone(), ..Entry::default() };
         let entries = |count| Message::Entries(vec![(subject.clone(), entry.clone()); count]);
+        // Nine entries are halved until each part fits, which it does with two.
         assert_eq!(received(entries(9)), [2, 2, 2, 1, 2].map(entries));
 
         let findings = (0..30).map(|key: u32| Finding { key: key.to_string(), ..finding.clone() }).collect();
         let mut parts = received(Message::Answer(Health { findings, ..Health::default() }, None));
         let Some(Message::Answer(health, _)) = parts.pop() else { panic!("the answer is not the last") };
-        let whole = |parts: &[Message]| {
-            let findings = |part: &Message| if let Message::Findings(all) = part { all.clone() } else { Vec::new() };
-            health.clone().with(parts.iter().flat_map(findings).collect())
-        };
-        assert_eq!(whole(&parts).findings.len(), 30);
-        assert!(!whole(&parts).is_partial);
-        assert!(whole(&parts[1..]).is_partial);
+        let whole = health.clone().with(findings_in(&parts));
+        assert_eq!(whole.findings.len(), 30);
+        assert!(!whole.is_partial);
+
+        let without_first_part = health.with(findings_in(&parts[1..]));
+        assert!(without_first_part.is_partial);
+    }
+
+    fn findings_in(messages: &[Message]) -> Vec<Finding> {
+        let mut all = Vec::new();
+        for message in messages {
+            if let Message::Findings(findings) = message {
+                all.extend_from_slice(findings);
+            }
+        }
+        all
     }
 }

@@ -41,7 +41,7 @@ impl Round<'_> {
         seen.retain(|subject, it| {
             is_open(subject) || (!it.is_explained && !subject.is_muted(&it.finding.text, &muted))
         });
-        self.arrivals(journal, &mut seen);
+        self.add_arrivals(journal, &mut seen);
 
         let unseen = journal.faults().map(|(subject, _)| subject).filter(|subject| !seen.contains_key(subject));
         for subject in unseen.cloned().collect::<Vec<_>>() {
@@ -63,7 +63,9 @@ impl Round<'_> {
 
         if journal.entries().len() > MAX_ENTRIES {
             // An event that is dropped while it is still seen would be reported again.
-            let kept: Vec<Subject> = messages.keys().chain(journal.mutes()).cloned().chain([first_round()]).collect();
+            let mut kept: Vec<Subject> = messages.keys().cloned().collect();
+            kept.extend(journal.mutes().cloned());
+            kept.push(first_round());
             // The change to 0 only makes `update` give each entry the newest version, so that `trim` drops it last.
             for subject in &kept {
                 journal.update(subject, |entry| entry.version = 0);
@@ -90,7 +92,7 @@ impl Round<'_> {
             return;
         }
         let Some(member) = self.view.members.get(&entry.node).filter(|member| !member.is_ephemeral) else {
-            return entry.close();
+            return entry.settle();
         };
 
         let answer = self.answers.get(&entry.node);
@@ -145,8 +147,12 @@ impl Round<'_> {
         let mut seen = BTreeMap::new();
         for (node, member) in self.view.members.iter().filter(|(_, member)| !member.is_ephemeral) {
             let answer = if member.presence == Presence::Alive { self.answers.get(node) } else { None };
-            let outage = self.outage(node, member.presence);
-            for finding in outage.into_iter().chain(answer.into_iter().flat_map(Health::all)) {
+            let mut findings = Vec::from_iter(self.outage(node, member.presence));
+            if let Some(health) = answer {
+                findings.extend(health.all());
+            }
+
+            for finding in findings {
                 let weight = match &finding.kind {
                     Kind::Missing if member.presence == Presence::Left => FLAP_WEIGHT / 2,
                     Kind::Missing => FLAP_WEIGHT,
@@ -216,7 +222,7 @@ impl Round<'_> {
     }
 
     /// Adds an event for each member and guest. Those that were there before alerts began count as already posted.
-    fn arrivals<'a>(&'a self, journal: &mut Journal, seen: &mut BTreeMap<Subject, Seen<'a>>) {
+    fn add_arrivals<'a>(&'a self, journal: &mut Journal, seen: &mut BTreeMap<Subject, Seen<'a>>) {
         let members = self.view.members.iter().filter(|(_, member)| !member.is_ephemeral);
         let knows_members =
             journal.entries().keys().any(|known| known.kind == Kind::NewMember && !known.key.is_empty());
@@ -240,10 +246,13 @@ impl Round<'_> {
             }
 
             let name = plain_name(node);
-            let (text, remedy) = match kind {
-                _ if journal.entries().contains_key(&subject) => ("", String::new()),
-                Kind::NewMember => ("a new member", format!("if it is not yours: node-agent expel {name}")),
-                _ => ("a new guest", format!("if it is not yours: node-agent guest remove {name}")),
+            let (text, remedy) = if journal.entries().contains_key(&subject) {
+                // The event is recorded already, so it needs no text.
+                ("", String::new())
+            } else if kind == Kind::NewMember {
+                ("a new member", format!("if it is not yours: node-agent expel {name}"))
+            } else {
+                ("a new guest", format!("if it is not yours: node-agent guest remove {name}"))
             };
             let finding = Finding::event(kind, "", text, remedy);
             seen.insert(subject, Seen { node, finding, weight: 0, is_explained: false });

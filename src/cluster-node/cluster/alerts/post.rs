@@ -144,12 +144,13 @@ fn duration_suffix(lasted: Duration) -> String {
 
 /// The prefix of a line: the affected node, or Kubernetes. A cluster-wide finding does not name the node that found it.
 fn place(item: &Item) -> Option<String> {
-    match &item.subject.kind {
-        kind if !item.subject.node.is_empty() || matches!(kind, Kind::NewMember | Kind::NewGuest) => {
-            Some(plain_name(&item.node))
-        }
-        kind if kind.is_of_kubernetes() || *kind == Kind::K3s => Some("Kubernetes".to_owned()),
-        _ => None,
+    let kind = &item.subject.kind;
+    if !item.subject.node.is_empty() || matches!(kind, Kind::NewMember | Kind::NewGuest) {
+        Some(plain_name(&item.node))
+    } else if kind.is_of_kubernetes() || *kind == Kind::K3s {
+        Some("Kubernetes".to_owned())
+    } else {
+        None
     }
 }
 
@@ -162,7 +163,7 @@ pub(super) fn plain_name(name: &str) -> String {
 /// The content type and the body with which the service at `location` shows `text` as it is. `location` is a URL
 /// without credentials.
 pub fn body(location: &str, text: &str) -> (&'static str, String) {
-    // The host is the third part of `scheme://host:port/path`. With a leading dot it also matches its own domain.
+    // The host is the third part of `scheme://host:port/path`. The added dot makes `slack.com` match `.slack.com`.
     let host = location.split(['/', '?']).nth(2).and_then(|host| host.split(':').next()).unwrap_or_default();
     let host = format!(".{}", host.to_ascii_lowercase());
     let is_below = |domains: [&str; 2]| domains.iter().any(|domain| host.ends_with(domain));

@@ -50,17 +50,19 @@ pub(super) struct Posts {
 
 impl Posts {
     pub fn forget_old_failure(&mut self, now: Time, interval: Duration) {
-        let shown = times(interval, FAILURE_ROUNDS);
-        self.failure.take_if(|failure| now > (failure.at + shown).max(self.paused_until));
+        let Some(failure) = &self.failure else { return };
+        let shown_until = failure.at + times(interval, FAILURE_ROUNDS);
+        if now > shown_until && now > self.paused_until {
+            self.failure = None;
+        }
     }
 
     /// Whether the backoff after this node's last failed post is over.
     pub fn is_ready(&self, now: Time, interval: Duration) -> bool {
-        self.failure.as_ref().is_none_or(|failure| {
-            let rounds = 2_u64.saturating_pow(failure.count - 1).min(MAX_BACKOFF_ROUNDS);
-            // Retries happen only at rounds. Half an interval of slack keeps a retry from just missing its round.
-            now + divided(interval, 2) >= failure.at + times(interval, rounds)
-        })
+        let Some(failure) = &self.failure else { return true };
+        let rounds = 2_u64.saturating_pow(failure.count - 1).min(MAX_BACKOFF_ROUNDS);
+        // Retries happen only at rounds. Half an interval of slack keeps a retry from just missing its round.
+        now + divided(interval, 2) >= failure.at + times(interval, rounds)
     }
 
     /// Whether posts wait for the end of the service's pause, or for gossip to find the members again.

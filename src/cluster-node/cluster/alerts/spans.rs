@@ -18,7 +18,7 @@ pub(super) struct Spans(BTreeMap<Subject, Span>);
 
 impl Spans {
     /// Records the faults that have begun or ended in `journal`.
-    pub fn follow(&mut self, now: Time, journal: &Journal) {
+    pub fn update(&mut self, now: Time, journal: &Journal) {
         let is_known =
             |subject: &Subject| journal.entries().get(subject).is_some_and(|it| it.is_open() || it.is_present);
         self.0.retain(|subject, _| is_known(subject));

@@ -71,7 +71,10 @@ impl Membership {
     pub(super) fn age(&self) -> Duration {
         // The wall clock of a machine without a battery jumps soon after its start. So the clock since boot is used if
         // the ledger began during this run.
-        self.empty_since.map_or_else(|| self.stored_age(), |since| self.now.boot().since(since))
+        match self.empty_since {
+            Some(since) => self.now.boot().since(since),
+            None => self.stored_age(),
+        }
     }
 
     fn stored_age(&self) -> Duration {
@@ -157,7 +160,9 @@ impl Membership {
     /// Schedules one exchange with this member, and returns whether the time for its answer is over.
     fn has_waited_for(&mut self, member: &Join) -> bool {
         let contact = self.contacts.peers.entry(member.wireguard).or_default();
-        contact.push |= contact.age_asked_at.is_none();
+        if contact.age_asked_at.is_none() {
+            contact.push = true;
+        }
         let asked_at = *contact.age_asked_at.get_or_insert(self.now.boot());
         self.reached(asked_at + REPORT_WAIT)
     }
@@ -175,7 +180,10 @@ impl Membership {
         // Without a reported age, the time at which this node met the member decides.
         let first_contact = self.first_join(|join| join.node != *self.own_id())?;
         let met = self.first_join(|join| join.node == member.node)?;
-        self.has_waited_for(member).then_some(met <= first_contact + FIRST_CONTACT_WINDOW)
+        if !self.has_waited_for(member) {
+            return None;
+        }
+        Some(met <= first_contact + FIRST_CONTACT_WINDOW)
     }
 }
 

@@ -28,19 +28,25 @@ impl Membership {
         let mut silent = BTreeSet::new();
         for peer in self.direct_peer_keys() {
             let last = self.contacts.peers.get(&peer).and_then(|contact| contact.last_attempt);
-            match last.filter(|(at, _)| self.now.boot() < *at + MAX_ATTEMPT_AGE) {
-                Some((_, true)) => {}
-                Some((_, false)) => drop(silent.insert(peer)),
-                None => drop(unasked.insert(peer)),
+            if let Some((at, was_reached)) = last
+                && self.now.boot() < at + MAX_ATTEMPT_AGE
+            {
+                if !was_reached {
+                    silent.insert(peer);
+                }
+            } else {
+                unasked.insert(peer);
             }
         }
 
-        let absent = self.majority_without(expels, &silent);
+        let absent = self.absent_majority_with(expels, &silent);
         if !absent.is_empty() {
             let is_early = self.connected_since.is_none_or(|since| self.now.boot() < since + REJOIN_GRACE);
             return Err(if is_early { Refused::NotYet } else { Refused::Isolated(absent) });
         }
-        if self.majority_without(expels, &(&silent | &unasked)).is_empty() {
+        // No exchange is needed if the majority holds even without the unasked members.
+        let unconfirmed = &silent | &unasked;
+        if self.absent_majority_with(expels, &unconfirmed).is_empty() {
             return Ok(());
         }
         for peer in unasked {
@@ -58,11 +64,11 @@ impl Membership {
 
     /// The names of the absent ones among the permanent members that stay after `expels`. Empty if most are alive.
     pub(super) fn absent_majority(&self, expels: &[Expulsion]) -> Vec<String> {
-        self.majority_without(expels, &BTreeSet::new())
+        self.absent_majority_with(expels, &BTreeSet::new())
     }
 
     /// Like [`Self::absent_majority`], but counts the `silent` members as absent too.
-    fn majority_without(&self, expels: &[Expulsion], silent: &BTreeSet<WgKey>) -> Vec<String> {
+    fn absent_majority_with(&self, expels: &[Expulsion], silent: &BTreeSet<WgKey>) -> Vec<String> {
         let listed = self.by_node();
         let has_peers = self.live_peers().next().is_some();
         let status = |join: &Join| listed.get(&join.node).map(|seen| seen.status);

@@ -75,7 +75,8 @@ impl Membership {
 
     /// Generates a key, and signs it as the next one. False if the ledger is full.
     pub(super) fn sign_new_key(&mut self) -> bool {
-        Secret::new(&*self.generator.draw()).is_some_and(|key| self.sign_key(key, false))
+        let Some(key) = Secret::new(&*self.generator.draw()) else { return false };
+        self.sign_key(key, false)
     }
 
     /// Signs `key` as the next one. False if the ledger is full.
@@ -149,8 +150,11 @@ impl Membership {
         // A cluster's early barriers list none of its later members either, but those members joined with later keys,
         // and stay valid. So the statements are unrelated only if a trial merge with the suspect barriers excludes this
         // node, and one without them does not.
-        !self.has_join_after_merge(statements.to_vec(), anchors)
-            && self.has_join_after_merge(statements.iter().filter(|one| !is_suspect(one)).cloned().collect(), anchors)
+        if self.has_join_after_merge(statements.to_vec(), anchors) {
+            return false;
+        }
+        let without_suspects = statements.iter().filter(|one| !is_suspect(one)).cloned().collect();
+        self.has_join_after_merge(without_suspects, anchors)
     }
 
     /// Whether `statement` is a barrier that omits this node, and lists no member of this cluster besides its author.

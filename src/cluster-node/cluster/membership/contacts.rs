@@ -228,7 +228,8 @@ impl Membership {
     /// Discards the reports of all members after the target key has changed, and schedules new exchanges.
     pub(super) fn restart_contacts(&mut self) {
         let [low, high, ..] = *self.generator.draw();
-        let jitter = Duration::from_millis(u64::from(u16::from_le_bytes([low, high])) % millis(HEAD_START));
+        let random = u64::from(u16::from_le_bytes([low, high]));
+        let jitter = Duration::from_millis(random % millis(HEAD_START));
         let due = self.now.boot() + HEAD_START + jitter;
         for join in self.ledger.members() {
             let contact = self.contacts.peers.entry(join.wireguard).or_default();
@@ -275,7 +276,9 @@ impl Membership {
             }
             let contact = self.contacts.peers.entry(wireguard).or_default();
             // The backoff doubles with each attempt. The limit of the exponent only prevents an overflow.
-            contact.due = now + MIN_BACKOFF.saturating_mul(1 << contact.attempts.min(16)).min(max_backoff);
+            let doublings = contact.attempts.min(16);
+            let backoff = MIN_BACKOFF.saturating_mul(1 << doublings);
+            contact.due = now + backoff.min(max_backoff);
             contact.push = false;
             contact.attempts = contact.attempts.saturating_add(1);
             if let Some(address) = self.address_of(wireguard) {
@@ -288,7 +291,8 @@ impl Membership {
 
     /// Picks the next live member for an anti-entropy exchange, if one is due.
     fn sync(&mut self) {
-        if self.contacts.sync_due.is_none_or(|due| !self.reached(due)) {
+        let Some(due) = self.contacts.sync_due else { return };
+        if !self.reached(due) {
             return;
         }
         let keys = self.direct_peer_keys();
@@ -296,8 +300,7 @@ impl Membership {
         let index = (usize::from(self.wireguard.0[0]) + self.contacts.syncs) % keys.len().max(1);
         let pause = if self.contacts.synced || keys.is_empty() { IDLE_SYNC_INTERVAL } else { BUSY_SYNC_INTERVAL };
         self.contacts.sync_due = Some(self.now.boot() + pause);
-        // The call only schedules the wake-up.
-        self.reached(self.now.boot() + pause);
+        self.wake_at(self.now.boot() + pause);
         if let Some(key) = keys.get(index) {
             self.contacts.sync_started = Some(self.now.boot());
             self.contacts.syncs += 1;
@@ -389,7 +392,8 @@ impl Membership {
         let is_live = |seen: &&Observation| seen.is_alive() && seen.node.as_ref() == Some(&join.node);
         let is_gone = listed.is_none_or(|seen| !seen.is_alive());
         let renamed = if is_gone { self.observed.values().find(is_live) } else { None };
-        let [renamed, listed] = [renamed, listed].map(|seen| seen.map(|seen| seen.address));
+        let renamed = renamed.map(|seen| seen.address);
+        let listed = listed.map(|seen| seen.address);
         all.extend([contact.probed, reported, renamed, stored, listed].into_iter().flatten());
 
         if all.is_empty() || contact.address_index > 0 {
@@ -398,8 +402,8 @@ impl Membership {
             all.extend(record.endpoints.iter().map(|endpoint| SocketAddr::new(endpoint.ip(), port)));
         }
 
-        let mut seen = BTreeSet::new();
-        all.retain(|address| seen.insert(*address));
+        let mut distinct = BTreeSet::new();
+        all.retain(|address| distinct.insert(*address));
         all.get(contact.address_index % all.len().max(1)).copied()
     }
 
@@ -429,8 +433,7 @@ impl Membership {
         if self.reached(due) {
             let pause = pause.saturating_mul(2).min(MAX_PROBE_INTERVAL);
             self.contacts.probes = Some((self.now.boot() + pause, pause));
-            // The call only schedules the wake-up.
-            self.reached(self.now.boot() + pause);
+            self.wake_at(self.now.boot() + pause);
             self.actions.extend(lost.into_iter().map(Action::Resolve));
         }
     }

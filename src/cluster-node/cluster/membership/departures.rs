@@ -71,7 +71,8 @@ impl Membership {
         let now = self.now;
 
         let others = || self.ledger.members().map(|join| &join.node).filter(|node| *node != self.own_id());
-        let absent = others().filter(|node| !listed.get(node).is_some_and(|seen| seen.is_alive()));
+        let is_alive = |node: &NodeId| listed.get(node).is_some_and(|seen| seen.is_alive());
+        let absent = others().filter(|node| !is_alive(node));
         let lengths: BTreeMap<NodeId, Duration> =
             absent.map(|node| (node.clone(), self.absence_length(node))).collect();
 
@@ -80,8 +81,11 @@ impl Membership {
             for (node, length) in &lengths {
                 let since = now.unix() - *length;
                 // A stored time that is close enough is kept, so that it is not written again.
-                let stored = self.stored.absent_since.get(node).filter(|at| at.abs_diff(since) <= CLOCK_SLACK);
-                times.insert(node.clone(), stored.copied().unwrap_or(since));
+                let time = match self.stored.absent_since.get(node) {
+                    Some(stored) if stored.abs_diff(since) <= CLOCK_SLACK => *stored,
+                    _ => since,
+                };
+                times.insert(node.clone(), time);
             }
         }
 

@@ -55,8 +55,10 @@ impl Membership {
             return Some(probe.answer(self.wireguard));
         }
 
-        let (from, request) =
-            Message::open(REQUEST, &self.identity, bytes).filter(|(from, _)| !self.is_distrusted(*from))?;
+        let (from, request) = Message::open(REQUEST, &self.identity, bytes)?;
+        if self.is_distrusted(from) {
+            return None;
+        }
         let Message { nonce, have: theirs, mut statements, report } = request;
         // Version 0.1.0 reports no age, and a first request has at most the sender's own join.
         let is_first_by_older = statements.len() <= 1 && report.as_ref().is_some_and(|report| report.age_ms.is_none());
@@ -142,7 +144,7 @@ impl Membership {
         let member = self.ledger.member_with(from).map(|join| join.node.clone());
         let sent_all = follow_up || member.is_none() || self.ledger.valid().is_subset(&theirs);
         if let Some(contact) = self.contacts.peers.get_mut(&from) {
-            contact.outcome = sent_all.then_some(Ok(()));
+            contact.outcome = if sent_all { Some(Ok(())) } else { None };
         }
 
         let Some(node) = member else { return };
@@ -169,7 +171,8 @@ impl Membership {
         let joins: Vec<Statement> = statements.iter().filter(is_own_join).take(2).cloned().collect();
 
         let keys = self.own_keys();
-        let anchors = Anchors { open: self.ledger.member_with(from).is_none().then(|| keys.clone()), keys };
+        let open = if self.ledger.member_with(from).is_some() { None } else { Some(keys.clone()) };
+        let anchors = Anchors { keys, open };
         // The sender's statements must chain to a key of this node, unless its receipts prove that it had this node's
         // key.
         let has_valid_receipts = report.as_ref().is_some_and(|report| self.accepts_receipts(from, &report.receipts));
@@ -197,8 +200,9 @@ impl Membership {
         }
 
         // Takes the target key from the report, if the ledger names that key and this node lacks it.
-        let target = report.as_ref().and_then(|report| report.target.as_ref());
-        if let Some(key) = target.filter(|key| self.ledger.target().is_some_and(|(_, new)| new.key == *key.id()))
+        if let Some(report) = &report
+            && let Some(key) = &report.target
+            && self.ledger.target().is_some_and(|(_, new)| new.key == *key.id())
             && self.target_key().is_none()
         {
             self.stored.next = Some(key.clone());
@@ -237,7 +241,9 @@ impl Membership {
         }
         // Only a dispute with a current member sets `contested`; an expelled node must not be able to set it.
         if is_member && self.contacts.peers.get(&from).is_some_and(|contact| contact.dispute.is_some()) {
-            self.storage.outdated |= !self.stored.contested;
+            if !self.stored.contested {
+                self.storage.outdated = true;
+            }
             self.stored.contested = true;
         }
 
@@ -307,9 +313,12 @@ impl Membership {
 
     /// This node's `Join` statement, even if a barrier has invalidated it.
     fn own_join(&self) -> Option<Statement> {
+        if let Some(valid) = self.ledger.statement_of(self.own_id()) {
+            return Some(valid.clone());
+        }
+
         let mut all = self.ledger.entries().map(|(_, entry)| &entry.statement);
-        let invalid = || all.find(|one| matches!(&one.body, Body::Join(join) if join.node == *self.own_id()));
-        self.ledger.statement_of(self.own_id()).or_else(invalid).cloned()
+        all.find(|one| matches!(&one.body, Body::Join(join) if join.node == *self.own_id())).cloned()
     }
 
     /// Asks the node at `target` whether this node's key is an earlier one of its cluster.

@@ -94,18 +94,18 @@ impl Membership {
 
         let name = joins.first().map_or(wanted, |join| &join.name).to_owned();
         // A stranger is listed by gossip, but has no join.
-        let is_stranger = self.observed.get(wanted).is_some_and(|seen| {
-            seen.node.as_ref().is_none_or(|node| self.ledger.join_of(node).is_none()) && is_name(wanted)
-        });
+        let lacks_join = |seen: &Observation| seen.node.as_ref().is_none_or(|node| self.ledger.join_of(node).is_none());
+        let is_stranger = is_name(wanted) && self.observed.get(wanted).is_some_and(lacks_join);
 
         let (expelled_joins, new): (Vec<&Join>, Vec<&Join>) =
             joins.iter().partition(|join| self.ledger.is_expelled(&join.node));
-        let is_repeat = |one: &&Expulsion| {
-            expelled_joins.iter().any(|join| join.node == one.node_id)
-                || one.name == wanted
-                || one.node_id.as_str() == wanted
-        };
-        let earlier: Vec<Expulsion> = self.ledger.expelled().iter().filter(is_repeat).cloned().collect();
+        let mut earlier: Vec<Expulsion> = Vec::new();
+        for expulsion in self.ledger.expelled().iter() {
+            let is_named = expulsion.name == wanted || expulsion.node_id.as_str() == wanted;
+            if is_named || expelled_joins.iter().any(|join| join.node == expulsion.node_id) {
+                earlier.push(expulsion.clone());
+            }
+        }
         // A repeated expulsion needs a new key only if an expelled node holds the settled key, and no change is under
         // way.
         let repeat_needs_key = self.ledger.leaks(self.stored.key.id()).next().is_some() && self.is_settled();
@@ -203,8 +203,12 @@ impl Membership {
 
     /// The strangers to report to the owner. Expelled nodes are left out, even after a summary has dropped their joins.
     fn unexpelled_strangers(&self) -> impl Iterator<Item = &String> {
-        let claimed = |name: &String| self.observed.get(name)?.node.as_ref();
-        self.strangers().filter(move |name| !claimed(name).is_some_and(|node| self.ledger.is_expelled(node)))
+        self.strangers().filter(move |name| !self.claims_expelled_id(name))
+    }
+
+    fn claims_expelled_id(&self, name: &str) -> bool {
+        let Some(seen) = self.observed.get(name) else { return false };
+        seen.node.as_ref().is_some_and(|node| self.ledger.is_expelled(node))
     }
 
     /// Whether this entry of gossip is of a member that accepts no direct requests.
@@ -276,11 +280,17 @@ impl Membership {
     /// anything.
     fn unconfirmed(&self) -> BTreeSet<WgKey> {
         let Some(key) = self.target_key() else { return BTreeSet::new() };
-        self.live_peers()
-            .filter(|peer| peer.seen.direct && peer.seen.uses(key))
-            .filter_map(|peer| Some(self.ledger.join_of(peer.node)?.wireguard))
-            .filter(|wireguard| !self.contacts.peers.get(wireguard).is_some_and(|contact| is_done(contact, key)))
-            .collect()
+        let mut unconfirmed = BTreeSet::new();
+        for peer in self.live_peers().filter(|peer| peer.seen.direct && peer.seen.uses(key)) {
+            let Some(join) = self.ledger.join_of(peer.node) else { continue };
+            if let Some(contact) = self.contacts.peers.get(&join.wireguard)
+                && needs_no_poll(contact, key)
+            {
+                continue;
+            }
+            unconfirmed.insert(join.wireguard);
+        }
+        unconfirmed
     }
 
     /// Asks the unconfirmed members whether they have stored the target key.
@@ -296,15 +306,23 @@ impl Membership {
         let report = contact.and_then(|contact| contact.report.as_ref());
         let is_alive = seen.is_some_and(|seen| seen.is_alive());
         let is_own = join.node == *self.own_id();
-        let reach = match contact.and_then(|contact| contact.outcome) {
-            _ if is_own && self.is_settled() => Reach::Current,
-            _ if is_own => Reach::Behind,
-            _ if is_alive && seen.zip(target).is_some_and(|(seen, key)| seen.uses(key)) => Reach::Current,
-            _ if report.zip(target).is_some_and(|(report, key)| report.uses == *key.id()) => Reach::Switched,
-            Some(Err(NoResponse::NoAgent)) if seen.is_some_and(|seen| seen.direct) => Reach::NoAgent,
-            Some(Err(NoResponse::Unreachable)) if seen.is_some_and(|seen| seen.direct) => Reach::Away,
-            _ if is_alive || report.is_some() => Reach::Behind,
-            _ => Reach::Away,
+        let is_direct = seen.is_some_and(|seen| seen.direct);
+        let announces_target = seen.zip(target).is_some_and(|(seen, key)| seen.uses(key));
+        let reports_target = report.zip(target).is_some_and(|(report, key)| report.uses == *key.id());
+
+        let reach = if is_own {
+            if self.is_settled() { Reach::Current } else { Reach::Behind }
+        } else if is_alive && announces_target {
+            Reach::Current
+        } else if reports_target {
+            Reach::Switched
+        } else {
+            match contact.and_then(|contact| contact.outcome) {
+                Some(Err(NoResponse::NoAgent)) if is_direct => Reach::NoAgent,
+                Some(Err(NoResponse::Unreachable)) if is_direct => Reach::Away,
+                _ if is_alive || report.is_some() => Reach::Behind,
+                _ => Reach::Away,
+            }
         };
 
         let unsaved = if is_own {
@@ -312,7 +330,10 @@ impl Membership {
         } else {
             report.and_then(|report| report.unsaved.clone())
         };
-        let older = seen.map_or_else(|| self.stored.legacy.is_legacy(&join.node), |seen| !seen.direct);
+        let older = match seen {
+            Some(seen) => !seen.direct,
+            None => self.stored.legacy.is_legacy(&join.node),
+        };
         NodeProgress { name: join.name.clone(), node_id: join.node.clone(), reach, older, unsaved }
     }
 
@@ -352,7 +373,7 @@ impl Membership {
 }
 
 /// Whether the member has reported `key` as stored, or has failed to answer.
-fn is_done(contact: &Contact, key: &super::Secret) -> bool {
+fn needs_no_poll(contact: &Contact, key: &super::Secret) -> bool {
     let has_stored = |report: &Report| report.uses == *key.id() && report.unsaved.is_none();
     matches!(contact.outcome, Some(Err(_))) || contact.report.as_ref().is_some_and(has_stored)
 }

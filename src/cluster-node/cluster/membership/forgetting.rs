@@ -61,9 +61,11 @@ impl Membership {
         let failed = listed().filter(|(_, seen)| seen.status == Status::Failed);
         // Marking the member as left makes all nodes forget it, and close their tunnels. But without the ephemeral tag
         // gossip would then list it for a day, so it is pruned instead.
-        self.actions.extend(failed.map(|(name, seen)| {
-            if seen.has_ephemeral_tag() { Action::MarkLeft(name.clone()) } else { Action::Forget(name.clone()) }
-        }));
+        for (name, seen) in failed {
+            let name = name.clone();
+            let action = if seen.has_ephemeral_tag() { Action::MarkLeft(name) } else { Action::Forget(name) };
+            self.actions.push_back(action);
+        }
         self.log(Level::Info, format!("the ephemeral node {} is forgotten", self.name_of(node)));
 
         if self.has_signed(node) {
@@ -134,8 +136,10 @@ impl Membership {
             let live = self.live_peers().filter_map(|peer| Some(self.ledger.join_of(peer.node)?.wireguard));
             for wireguard in live.collect::<Vec<_>>() {
                 let contact = self.contacts.peers.entry(wireguard).or_default();
-                contact.push |= !contact.was_sent_mark;
-                contact.was_sent_mark = true;
+                if !contact.was_sent_mark {
+                    contact.push = true;
+                    contact.was_sent_mark = true;
+                }
             }
         }
     }
@@ -164,9 +168,12 @@ impl Membership {
     /// identity has signed, or shows that the identity is no longer ephemeral. Returns the marks of the removed
     /// identities, and of the dormant ones.
     pub(super) fn strip_forgotten(&self, statements: &mut Vec<Statement>, report: Option<&Report>) -> Marks {
-        let of_guests = report.and_then(|report| report.guests.as_ref()).into_iter().flat_map(|one| one.authors());
-        let signers: BTreeSet<NodeId> =
-            statements.iter().flat_map(|one| one.body.signers()).chain(of_guests).cloned().collect();
+        let mut signers: BTreeSet<NodeId> = statements.iter().flat_map(|one| one.body.signers()).cloned().collect();
+        if let Some(report) = report
+            && let Some(guests) = &report.guests
+        {
+            signers.extend(guests.authors().cloned());
+        }
 
         let mut marks = self.dormant_marks();
         statements.retain(|one| {
@@ -184,8 +191,9 @@ impl Membership {
 
     /// Whether `report` has a newer mark of `node`, by which that node is no longer ephemeral.
     fn is_mark_revoked(&self, node: &NodeId, report: Option<&Report>) -> bool {
-        let marks = report.and_then(|report| report.marks.get(node)).zip(self.stored.marks.get(node));
-        marks.is_some_and(|(new, old)| !new.ephemeral && new.number > old.number && new.is_signed_by(node))
+        let Some(new) = report.and_then(|report| report.marks.get(node)) else { return false };
+        let Some(old) = self.stored.marks.get(node) else { return false };
+        !new.ephemeral && new.number > old.number && new.is_signed_by(node)
     }
 
     /// Drops what this node knows of identities that are no longer in the ledger.
@@ -198,7 +206,8 @@ impl Membership {
         self.stored.takes_summaries.retain(|node, _| nodes.contains(node));
         self.stored.forgotten.retain(|node| !nodes.contains(node));
         self.forgotten_until.retain(|node, _| self.stored.forgotten.contains(node));
-        nodes.extend(self.stored.forgotten.iter().chain([self.identity.node_id()]));
+        nodes.extend(&self.stored.forgotten);
+        nodes.insert(self.identity.node_id());
         self.stored.marks.retain(|node, _| nodes.contains(node));
     }
 }

@@ -28,7 +28,9 @@ impl Membership {
     /// member that was not outdated before.
     pub(crate) fn set_outdated(&mut self, outdated: BTreeMap<NodeId, u64>) {
         let new = outdated.keys().filter(|node| !self.generations.others.contains_key(node));
-        for wireguard in Vec::from_iter(new.filter_map(|node| Some(self.ledger.join_of(node)?.wireguard))) {
+        let receivers: Vec<WgKey> =
+            new.filter_map(|node| self.ledger.join_of(node)).map(|join| join.wireguard).collect();
+        for wireguard in receivers {
             self.push_to(wireguard);
             self.changed = true;
         }

@@ -99,7 +99,8 @@ impl Ledger {
 
         let valid_before = self.valid.clone();
         let digests_before = Vec::from_iter(self.entries.keys().copied());
-        let expelled_before = (!offered.is_empty()).then(|| self.refused.clone());
+        // Without a new statement there is no new expulsion, so the set need not be copied.
+        let expelled_before = if offered.is_empty() { None } else { Some(self.refused.clone()) };
         let mut anchors = anchors.cloned();
 
         // A new barrier may invalidate one that was valid, and so make further statements valid.
@@ -148,9 +149,11 @@ impl Ledger {
         while let Some((summary, replaced)) = self.next_replacement() {
             // The summary inherits the earliest time at which this node had accepted each replaced expulsion.
             let mut witnessed = Vec::new();
-            for (entry, barrier) in replaced.iter().filter_map(|digest| self.entry(digest).zip(self.barrier(digest))) {
-                witnessed
-                    .extend(barrier.expels.iter().map(|one| (one.node_id.clone(), entry.witnessed_ms(&one.node_id))));
+            for digest in &replaced {
+                let (Some(entry), Some(barrier)) = (self.entry(digest), self.barrier(digest)) else { continue };
+                for Expulsion { node_id, .. } in &barrier.expels {
+                    witnessed.push((node_id.clone(), entry.witnessed_ms(node_id)));
+                }
             }
             if let Some(entry) = self.entries.get_mut(&summary) {
                 for (node, at_ms) in witnessed {
@@ -227,11 +230,16 @@ impl Ledger {
     }
 
     fn remove(&mut self, digests: &[Digest]) {
-        if !digests.is_empty() {
-            let removed = digests.iter().filter_map(|digest| self.entries.remove(digest));
-            self.bytes -= removed.map(|entry| entry.statement.size()).sum::<usize>();
-            self.evaluate();
+        if digests.is_empty() {
+            return;
         }
+
+        for digest in digests {
+            if let Some(entry) = self.entries.remove(digest) {
+                self.bytes -= entry.statement.size();
+            }
+        }
+        self.evaluate();
     }
 
     /// Adds the statements that fit, and returns whether there were any.
@@ -289,7 +297,8 @@ impl Ledger {
         self.expelled = Expelled::latest(expulsions, |one| self.joined.contains_key(&one.node_id));
 
         let rekeying: Vec<Digest> = self.rekeying().map(|(digest, _)| digest).collect();
-        self.basis = (!rekeying.is_empty()).then(|| Digest::of(rekeying.iter().map(|digest| &digest.0[..])));
+        let parts = rekeying.iter().map(|digest| &digest.0[..]);
+        self.basis = if rekeying.is_empty() { None } else { Some(Digest::of(parts)) };
         let basis = self.basis();
         let current = self.new_keys().filter(|(_, new)| new.basis == basis);
         self.target = current.max_by_key(|(digest, new)| (new.number, &new.key, *digest)).map(|(digest, _)| digest);
@@ -464,11 +473,15 @@ impl Ledger {
     /// The names of the expelled nodes that may know `key`: it predates their expulsion, or they have joined with it.
     /// A summary contributes only its last expulsion.
     pub fn exposed_to(&self, key: &KeyId) -> BTreeSet<&str> {
-        let later = self.superseding(key).into_iter().filter_map(|barrier| {
-            let last = || barrier.expels.iter().max_by_key(|one| one.at).map(|one| &one.name);
-            barrier.expelled_name().or_else(last).map(String::as_str)
-        });
-        later.chain(self.leaks(key).map(|join| join.name.as_str())).collect()
+        let mut names: BTreeSet<&str> = self.leaks(key).map(|join| join.name.as_str()).collect();
+        for barrier in self.superseding(key) {
+            if let Some(name) = barrier.expelled_name() {
+                names.insert(name.as_str());
+            } else if let Some(last) = barrier.expels.iter().max_by_key(|one| one.at) {
+                names.insert(last.name.as_str());
+            }
+        }
+        names
     }
 
     /// The joins which prove that an expelled identity holds `key`.
@@ -561,19 +574,23 @@ impl Ledger {
         let summaries: BTreeSet<Digest> = self.summaries().map(|(digest, _)| digest).collect();
         let restated =
             self.new_keys().filter(|(_, new)| summaries.contains(&new.basis)).flat_map(|(_, new)| &new.after);
-        let latest = restated.chain(&barrier.after).chain(held.iter().flat_map(|new| &new.after));
-        let before = verdict::history(&self.bodies(), &latest.copied().collect());
+        let mut latest = barrier.after.clone();
+        latest.extend(restated);
+        latest.extend(held.iter().flat_map(|new| &new.after));
+        let before = verdict::history(&self.bodies(), &latest);
 
         let earlier = before.iter().filter_map(|digest| self.barrier(digest));
-        let known: BTreeSet<&NodeId> =
-            earlier.chain([barrier]).flat_map(|one| one.knows.iter().chain(one.authorities())).collect();
+        let mut known: BTreeSet<&NodeId> = BTreeSet::new();
+        for included in earlier.chain([barrier]) {
+            known.extend(&included.knows);
+            known.extend(included.authorities());
+        }
 
+        let is_summarized = |digest: &Digest| !self.is_valid(digest) && self.is_accepted(digest);
         let needed = self.statements().filter(|(digest, one)| match &one.body {
             Body::Join(join) => known.contains(&join.node) || held.iter().any(|new| new.author == join.node),
             Body::Barrier(other) => other == barrier || before.contains(digest),
-            Body::Key(new) => {
-                new.after.iter().all(|one| before.contains(one) || (!self.is_valid(one) && self.is_accepted(one)))
-            }
+            Body::Key(new) => new.after.iter().all(|earlier| before.contains(earlier) || is_summarized(earlier)),
         });
         needed.map(|(_, one)| one.clone()).collect()
     }

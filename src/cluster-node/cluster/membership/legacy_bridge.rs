@@ -29,7 +29,8 @@ impl Membership {
         self.contacts.peers.entry(to).or_default().needs_bridge = is_unknown;
         // An ephemeral node that has signed nothing yet signs no bridge either, because its join would then have to
         // stay in the ledger.
-        if is_unknown || self.is_full() || (self.ephemeral && !self.has_signed(self.own_id())) {
+        let is_forgettable = self.ephemeral && !self.has_signed(self.own_id());
+        if is_unknown || self.is_full() || is_forgettable {
             return;
         }
 
@@ -58,7 +59,8 @@ impl Membership {
         let Some((_, target)) = self.ledger.target() else { return };
         let rival = theirs.target().map(|(_, new)| new);
         if rival.is_none_or(|rival| rival.key != target.key) {
-            let number = rival.map_or(0, |rival| rival.number.saturating_add(1)).max(target.number);
+            let above_rival = rival.map_or(0, |rival| rival.number.saturating_add(1));
+            let number = target.number.max(above_rival);
             self.sign(Body::Key(NewKey { number, basis: theirs.basis(), ..self.bridge(target, &replaced_digests) }));
         }
     }

@@ -93,7 +93,10 @@ impl Membership {
     fn accepts_direct_requests(&self, node: &NodeId, seen: &Observation) -> bool {
         // An expelled node can remove the tag in gossip, so the authenticated report takes precedence.
         let contact = self.ledger.join_of(node).and_then(|join| self.contacts.peers.get(&join.wireguard));
-        contact.and_then(|contact| contact.report.as_ref()).map_or(seen.direct, |report| report.direct)
+        match contact.and_then(|contact| contact.report.as_ref()) {
+            Some(report) => report.direct,
+            None => seen.direct,
+        }
     }
 
     /// The live legacy members that have not switched to `key`, this node included.
@@ -106,10 +109,14 @@ impl Membership {
 
     /// The members of gossip without a record that the owner has named for the present rotation.
     fn serf_agents(&self) -> BTreeSet<&String> {
-        let reasons = self.ledger.superseding(self.stored.key.id()).into_iter().map(|barrier| &barrier.reason);
-        let named = reasons
-            .filter_map(|reason| if let Reason::Rotation { serf_agents } = reason { Some(serf_agents) } else { None });
-        named.flatten().filter(|name| self.observed.get(*name).is_some_and(Observation::is_alive)).collect()
+        let mut named: BTreeSet<&String> = BTreeSet::new();
+        for barrier in self.ledger.superseding(self.stored.key.id()) {
+            if let Reason::Rotation { serf_agents } = &barrier.reason {
+                named.extend(serf_agents);
+            }
+        }
+        named.retain(|name| self.observed.get(*name).is_some_and(Observation::is_alive));
+        named
     }
 
     /// Whether this node keeps the old key for legacy nodes.
@@ -167,11 +174,11 @@ impl Membership {
         let next = match self.legacy.broadcast {
             None | Some(KeyStep::Install) if !self.eavesdroppers().is_empty() => None,
             None => Some((KeyStep::Install, key)),
-            Some(KeyStep::Install) => all_hold.then_some((KeyStep::Use, key)),
+            Some(KeyStep::Install) if all_hold => Some((KeyStep::Use, key)),
             Some(KeyStep::Use | KeyStep::Remove) if all_use => {
                 self.ring().iter().find(|old| *old != key).map(|old| (KeyStep::Remove, old))
             }
-            Some(KeyStep::Use | KeyStep::Remove) => None,
+            Some(KeyStep::Install | KeyStep::Use | KeyStep::Remove) => None,
         };
 
         let is_confirmed = all_hold && (all_use || self.legacy.broadcast == Some(KeyStep::Install));

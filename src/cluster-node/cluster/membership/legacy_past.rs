@@ -52,7 +52,8 @@ impl LegacyPast {
         let is_change = self.is_legacy(node) != legacy;
         if is_change {
             // The new sighting must be later than the last one, even if the clock is behind.
-            let since = self.nodes.get(node).map_or(0, |last| last.since.saturating_add(1)).max(unix_secs);
+            let earliest = self.nodes.get(node).map_or(0, |last| last.since.saturating_add(1));
+            let since = unix_secs.max(earliest);
             self.nodes.insert(node.clone(), Sighting { since, legacy });
         }
         is_change
@@ -65,7 +66,8 @@ impl LegacyPast {
             self.add_key(key);
         }
         for (node, theirs) in other.nodes {
-            self.nodes.entry(node).and_modify(|ours| *ours = theirs.max(*ours)).or_insert(theirs);
+            let ours = self.nodes.entry(node).or_insert(theirs);
+            *ours = theirs.max(*ours);
         }
         self.nodes.retain(|node, _| is_member(node));
         *self != before

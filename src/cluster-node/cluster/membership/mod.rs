@@ -345,7 +345,7 @@ impl Membership {
 
     /// The key in use; `None` while the ledger is damaged.
     pub(crate) fn intact_key(&self) -> Option<Fingerprint> {
-        (!self.stored.damaged).then(|| self.primary().fingerprint())
+        if self.stored.damaged { None } else { Some(self.primary().fingerprint()) }
     }
 
     pub fn expelled(&self) -> Expelled {
@@ -413,14 +413,17 @@ impl Membership {
         self.prune_excluded();
     }
 
-    /// Whether the time `due` has come. If not, a pass is scheduled for that time. Some callers only want that effect,
-    /// and ignore the result.
+    /// Whether the time `due` has come. If not, a pass is scheduled for that time.
     fn reached(&mut self, due: Time) -> bool {
-        let reached = due <= self.now.boot();
-        if !reached {
+        self.wake_at(due);
+        due <= self.now.boot()
+    }
+
+    /// Schedules a pass for the time `due`, if that is in the future.
+    fn wake_at(&mut self, due: Time) {
+        if self.now.boot() < due {
             self.due = Some(self.due.map_or(due, |earlier| earlier.min(due)));
         }
-        reached
     }
 
     /// Handles the result of [`Action::Store`].

@@ -113,8 +113,10 @@ impl Membership {
         for member in members {
             let old = before.remove(&member.name);
             let was_alive = old.as_ref().is_some_and(Observation::is_alive);
-            let same = old.filter(|old| Arc::ptr_eq(&old.tags, &member.tags) || old.tags == member.tags);
-            let mut seen = same.unwrap_or_else(|| Observation::new(member));
+            let mut seen = match old {
+                Some(old) if Arc::ptr_eq(&old.tags, &member.tags) || old.tags == member.tags => old,
+                _ => Observation::new(member),
+            };
             seen.address = SocketAddr::new(member.addr.to_canonical(), member.port);
             seen.status = member.status;
 
@@ -122,7 +124,9 @@ impl Membership {
                 self.contacts.met(self.now.boot());
                 seen.pruned = false;
                 // A forgotten node that has returned is checked again, so that it gets a new join.
-                seen.checked &= !seen.node.as_ref().is_some_and(|node| self.stored.is_forgotten(node));
+                if seen.node.as_ref().is_some_and(|node| self.stored.is_forgotten(node)) {
+                    seen.recheck();
+                }
             }
             self.observed.insert(member.name.clone(), seen);
         }
@@ -191,17 +195,17 @@ impl Membership {
     /// Stores the gossip address of each live identity, and whether each live member is a legacy node.
     fn store_live_members(&mut self) {
         for (name, seen) in self.observed.iter().filter(|(_, seen)| seen.is_alive()) {
-            let join = seen.node.as_ref().and_then(|node| self.ledger.join_of(node));
-            if let Some(join) = join.filter(|join| join.name == *name && self.ledger.is_member(&join.node)) {
-                self.storage.outdated |= self.stored.legacy.see(&join.node, !seen.direct, self.now.unix_secs());
+            let Some(node) = &seen.node else { continue };
+            let Some(join) = self.ledger.join_of(node) else { continue };
+            // Of several members with one identity, only the one with the name in the latest join counts.
+            if join.name != *name {
+                continue;
             }
 
-            // Only the member with the name in the latest join updates the stored address.
-            if let Some(node) = &seen.node
-                && let Some(join) = join
-                && join.name == *name
-                && self.stored.addresses.get(node) != Some(&seen.address)
-            {
+            if self.ledger.is_member(&join.node) {
+                self.storage.outdated |= self.stored.legacy.see(&join.node, !seen.direct, self.now.unix_secs());
+            }
+            if self.stored.addresses.get(node) != Some(&seen.address) {
                 self.stored.addresses.insert(node.clone(), seen.address);
                 self.storage.outdated = true;
             }
@@ -262,11 +266,12 @@ impl Membership {
     /// this node came.
     pub(crate) fn reserved_addresses(&self) -> BTreeSet<Ipv4Addr> {
         let listed = self.by_node();
+        let is_alive = |node: &NodeId| listed.get(node).is_some_and(|seen| seen.is_alive());
         self.ledger
             .members()
             .map(|join| &join.node)
             .filter(|node| *node != self.own_id() && !self.stored.addresses.contains_key(node))
-            .filter(|node| !listed.get(node).is_some_and(|seen| seen.is_alive()))
+            .filter(|node| !is_alive(node))
             .filter_map(|node| self.ledger.statement_of(node)?.address())
             .collect()
     }
@@ -291,8 +296,12 @@ impl Membership {
 
     /// The names of the live members of gossip whose identity is unknown.
     pub(super) fn strangers(&self) -> impl Iterator<Item = &String> {
-        let is_known = |node: &NodeId| self.ledger.join_of(node).is_some() || self.barred.contains_key(node);
-        let unknown = move |seen: &Observation| seen.is_alive() && !seen.node.as_ref().is_some_and(is_known);
-        self.observed.iter().filter(move |(name, seen)| **name != self.name && unknown(seen)).map(|(name, _)| name)
+        let others = self.observed.iter().filter(|(name, seen)| **name != self.name && seen.is_alive());
+        others.filter(|(_, seen)| !self.knows_identity_of(seen)).map(|(name, _)| name)
+    }
+
+    fn knows_identity_of(&self, seen: &Observation) -> bool {
+        let Some(node) = &seen.node else { return false };
+        self.ledger.join_of(node).is_some() || self.barred.contains_key(node)
     }
 }

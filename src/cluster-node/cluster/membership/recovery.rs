@@ -71,8 +71,9 @@ impl Membership {
         // answer may come from a node that has just joined through this one: it has the key, but not the statements
         // that led to it.
         let has_first_key = self.stored.settled.is_none();
-        let is_complete =
-            (has_first_key && keys.contains(self.primary().id())) || (!keys.is_empty() && self.has_current_target());
+        let is_first_key_confirmed = has_first_key && keys.contains(self.primary().id());
+        let has_intact_answer = !keys.is_empty();
+        let is_complete = is_first_key_confirmed || (has_intact_answer && self.has_current_target());
         if is_complete || self.ledger.is_expelled(self.own_id()) {
             return self.end_recovery("the other nodes have supplied the statements that this node had lost");
         }
@@ -90,8 +91,7 @@ impl Membership {
 
         if self.reached(self.recovery.round_due) {
             self.recovery.round_due = self.now.boot() + ROUND_INTERVAL;
-            // Only schedules the pass for the next round.
-            self.reached(self.recovery.round_due);
+            self.wake_at(self.recovery.round_due);
 
             // The peers come from gossip, because their joins may be among the lost statements.
             let peers: Vec<(WgKey, SocketAddr)> = self
@@ -129,12 +129,17 @@ impl Membership {
         let with_address = self.stored.addresses.keys().filter(|node| !is_omitted(node) && !self.is_forgotten(node));
         let known = self.ledger.members().map(|join| &join.node).chain(with_address);
         let others: Vec<&NodeId> = known.filter(|node| *node != self.own_id() && expelled.of(node).is_none()).collect();
-        let has_answered = |node: &&NodeId| {
-            self.ledger.join_of(node).is_some_and(|join| self.recovery.answered.contains(&join.wireguard))
-                || listed.get(node).is_some_and(|seen| seen.is_alive() && !seen.direct)
-        };
+        let is_legacy = |node: &NodeId| listed.get(node).is_some_and(|seen| seen.is_alive() && !seen.direct);
         // After a total loss only the seeds show that there are other nodes.
-        if others.is_empty() { self.contacts.targets.is_empty() } else { others.iter().all(has_answered) }
+        if others.is_empty() {
+            self.contacts.targets.is_empty()
+        } else {
+            others.into_iter().all(|node| self.has_sent_statements(node) || is_legacy(node))
+        }
+    }
+
+    fn has_sent_statements(&self, node: &NodeId) -> bool {
+        self.ledger.join_of(node).is_some_and(|join| self.recovery.answered.contains(&join.wireguard))
     }
 
     /// Stores the receipt of the settled key, which is about to be replaced.
@@ -165,9 +170,13 @@ impl Membership {
     /// Whether this node lacks its cluster's history, and `receipts` prove that the node `from` has had this node's
     /// key.
     pub(super) fn accepts_receipts(&self, from: WgKey, receipts: &BTreeSet<Digest>) -> bool {
-        !receipts.is_empty()
-            && (self.stored.damaged || self.ledger.origin().is_none())
-            && receipts.contains(&addressed(receipt(&self.stored.key), from, self.wireguard))
+        if receipts.is_empty() {
+            return false;
+        }
+
+        let lacks_history = self.stored.damaged || self.ledger.origin().is_none();
+        let expected = addressed(receipt(&self.stored.key), from, self.wireguard);
+        lacks_history && receipts.contains(&expected)
     }
 
     fn end_recovery(&mut self, text: &str) {

@@ -65,8 +65,15 @@ impl Membership {
     /// The target key, if this node has it.
     pub(super) fn target_key(&self) -> Option<&Secret> {
         let (_, new) = self.ledger.target()?;
-        let mut held = self.stored.next.iter().chain([&self.stored.key]).chain(self.ring());
-        held.find(|key| *key.id() == new.key)
+        if let Some(next) = &self.stored.next
+            && *next.id() == new.key
+        {
+            return Some(next);
+        }
+        if *self.stored.key.id() == new.key {
+            return Some(&self.stored.key);
+        }
+        self.ring().iter().find(|key| *key.id() == new.key)
     }
 
     /// Whether this node has completed its switch to the target key, or needs none.
@@ -187,7 +194,9 @@ impl Membership {
 
     /// Whether the switch must wait: another member keeps the old key for legacy nodes, or no member has reported yet.
     fn is_held(&mut self) -> bool {
-        if self.contacts.held_until().is_some_and(|until| !self.reached(until)) {
+        if let Some(until) = self.contacts.held_until()
+            && !self.reached(until)
+        {
             return true;
         }
 
@@ -199,7 +208,8 @@ impl Membership {
 
     /// Whether gossip has been answering for [`STARTUP_WAIT`].
     pub(super) fn has_started(&mut self) -> bool {
-        self.connected_since.is_some_and(|connected_since| self.reached(connected_since + STARTUP_WAIT))
+        let Some(connected_since) = self.connected_since else { return false };
+        self.reached(connected_since + STARTUP_WAIT)
     }
 
     /// Whether it is this node's turn to perform a task that any member could, and that arose at `since`.

@@ -30,9 +30,13 @@ pub struct Secret {
 impl Secret {
     /// The key with these bytes; `None` unless there are 16, 24 or 32.
     pub fn new(bytes: &[u8]) -> Option<Secret> {
+        if !matches!(bytes.len(), 16 | 24 | 32) {
+            return None;
+        }
+
         let fingerprint = *Keyring::new([bytes]).fingerprints().first()?;
         let id = KeyId(signer(bytes).node_id().clone());
-        matches!(bytes.len(), 16 | 24 | 32).then(|| Secret { bytes: Zeroizing::new(bytes.to_vec()), id, fingerprint })
+        Some(Secret { bytes: Zeroizing::new(bytes.to_vec()), id, fingerprint })
     }
 
     /// Decodes a key in base64.

@@ -190,7 +190,8 @@ impl Barrier {
 
     /// Whether a summary can express it: it depends on no other signer, and expels no name without an identity.
     pub(super) fn is_replaceable(&self) -> bool {
-        self.orderer.is_none() && self.upholds.is_empty() && (self.expelled_name().is_none() || !self.expels.is_empty())
+        let expels_only_a_name = self.expelled_name().is_some() && self.expels.is_empty();
+        self.orderer.is_none() && self.upholds.is_empty() && !expels_only_a_name
     }
 
     /// Whether this summary replaces the statement `digest`. A barrier is replaced only if the summary repeats all its

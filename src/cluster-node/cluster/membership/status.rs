@@ -233,14 +233,15 @@ impl Status {
             all.push(format!("the key is being changed: waiting for {wait}"));
         }
 
-        all.extend(self.void_expulsions.iter().map(|(name, by)| {
-            format!("{by} was shut out before it expelled {name}, so {name} is a member; if it is not to be: node-agent expel {name}")
-        }));
-        all.extend(self.stranded.iter().map(|name| {
-            format!(
+        for (name, by) in &self.void_expulsions {
+            let remedy = format!("if it is not to be: node-agent expel {name}");
+            all.push(format!("{by} was shut out before it expelled {name}, so {name} is a member; {remedy}"));
+        }
+        for name in &self.stranded {
+            all.push(format!(
                 "{name} runs version 0.1.0, and cannot verify the members that joined while it was off: upgrade {name}"
-            )
-        }));
+            ));
+        }
 
         all.extend(self.guests_to_review.iter().map(ToString::to_string));
         all.extend(self.guests_refused.iter().map(|cause| format!("no guest is admitted here: {cause}")));
@@ -260,6 +261,7 @@ impl Membership {
             .filter(|(_, at)| is_fresh(at))
             .map(|(one, _)| one.clone())
             .collect();
+        // Of the disputes between the same two signers only the first is kept below, so those with a member come first.
         disputes
             .sort_by(|a, b| (&a.ours, &a.theirs, !a.member, &a.peer).cmp(&(&b.ours, &b.theirs, !b.member, &b.peer)));
         // Drops a dispute with an expelled node if a live member has its name: the owner has set up a new node there.

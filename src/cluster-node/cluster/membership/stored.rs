@@ -231,8 +231,11 @@ impl Stored {
     /// Collects the intact parts of a damaged file. Each part is parsed by itself, since the whole need not be JSON.
     fn salvage(bytes: &[u8], primary: &Secret) -> Stored {
         let former: BTreeSet<Fingerprint> = field(bytes, "former").unwrap_or_default();
-        let key = field(bytes, "key").filter(|key: &Secret| former.contains(&key.fingerprint()));
-        let mut stored = Stored::new(key.unwrap_or_else(|| primary.clone()));
+        let key = match field::<Secret>(bytes, "key") {
+            Some(key) if former.contains(&key.fingerprint()) => key,
+            _ => primary.clone(),
+        };
+        let mut stored = Stored::new(key);
         stored.former.extend(former);
 
         stored.settled = field(bytes, "settled");
@@ -272,7 +275,9 @@ impl Stored {
     pub fn text(&self) -> Zeroizing<String> {
         let object = Zeroizing::new(serde_json::to_string(self).unwrap_or_default());
         let content = object.strip_suffix('}').unwrap_or_default();
-        Zeroizing::new([content, &format!("{CHECKSUM}\"{}\"}}\n", Digest::of([content.as_bytes()]))].concat())
+        let checksum = Digest::of([content.as_bytes()]);
+        let end = format!("{CHECKSUM}\"{checksum}\"}}\n");
+        Zeroizing::new([content, end.as_str()].concat())
     }
 
     /// The ledger of the stored statements.

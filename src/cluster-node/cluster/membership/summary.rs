@@ -91,7 +91,9 @@ impl Membership {
         let in_use = self.stored.key.id();
         let id = Body::Barrier(summary.clone()).digest();
         let joined = summary.knows.iter().filter_map(|node| Some(&self.ledger.join_of(node)?.key));
-        let keys: BTreeSet<&KeyId> = joined.chain(self.stored.guests.joined_keys()).chain([in_use]).collect();
+        let mut keys: BTreeSet<&KeyId> = joined.collect();
+        keys.extend(self.stored.guests.joined_keys());
+        keys.insert(in_use);
 
         keys.into_iter()
             .filter(|key| self.ledger.new_keys().any(|(_, new)| new.key == **key))
@@ -150,16 +152,23 @@ impl Membership {
 
     /// Whether the version of this member drops the statements that a summary replaces.
     fn takes_summaries(&self, node: &NodeId) -> bool {
-        let at_join = || self.ledger.statement_of(node).is_some_and(Statement::takes_summaries);
-        node == self.own_id() || self.stored.takes_summaries.get(node).copied().unwrap_or_else(at_join)
+        if node == self.own_id() {
+            return true;
+        }
+        match self.stored.takes_summaries.get(node) {
+            Some(takes) => *takes,
+            None => self.ledger.statement_of(node).is_some_and(Statement::takes_summaries),
+        }
     }
 
     /// Stores which live members support summaries, since gossip forgets the tags of a node that is offline.
     pub(super) fn record_versions(&mut self) {
-        let seen = self.live_peers().map(|peer| (peer.node, peer.seen.takes_summaries));
-        // A copy of a node may run another version. The older version then counts, so it is collected last.
-        let (current, older): (Vec<_>, Vec<_>) = seen.partition(|(_, takes)| *takes);
-        let mut by_node: BTreeMap<&NodeId, bool> = current.into_iter().chain(older).collect();
+        let mut by_node: BTreeMap<&NodeId, bool> = BTreeMap::new();
+        for peer in self.live_peers() {
+            // A copy of a node may run another version. The older version then counts.
+            let all_copies_take = by_node.entry(peer.node).or_insert(true);
+            *all_copies_take &= peer.seen.takes_summaries;
+        }
         by_node.retain(|node, takes| *takes != self.takes_summaries(node));
         let changed: Vec<(NodeId, bool)> = by_node.into_iter().map(|(node, takes)| (node.clone(), takes)).collect();
         self.storage.outdated |= !changed.is_empty();

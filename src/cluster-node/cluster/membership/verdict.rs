@@ -250,7 +250,8 @@ impl<'a> Support<'a> {
     fn covers_omissions(&self, before: &BTreeSet<Digest>, node: &NodeId) -> bool {
         let mut last: BTreeMap<&NodeId, u64> = BTreeMap::new();
         for one in before.iter().filter_map(|one| barrier(self.bodies, one)).filter(|one| one.omits(node)) {
-            last.entry(&one.author).and_modify(|at_ms| *at_ms = one.at_ms.max(*at_ms)).or_insert(one.at_ms);
+            let latest_ms = last.entry(&one.author).or_default();
+            *latest_ms = one.at_ms.max(*latest_ms);
         }
 
         let mut omitting = self.barriers.iter().filter(|(_, other)| other.omits(node));

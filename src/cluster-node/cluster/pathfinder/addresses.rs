@@ -19,7 +19,9 @@ impl Pathfinder {
     /// Ends the wait for a peer that has moved, if the time is up.
     pub(super) fn await_move(&mut self, now: Time, address: Ipv4Addr) {
         let moved_at = self.links.get(&address).and_then(|link| link.moved_at);
-        if moved_at.is_some_and(|moved_at| self.reached(now, moved_at + MOVE_GRACE)) {
+        if let Some(moved_at) = moved_at
+            && self.reached(now, moved_at + MOVE_GRACE)
+        {
             self.links.entry(address).and_modify(|link| link.moved_at = None);
         }
     }
@@ -50,7 +52,7 @@ impl Pathfinder {
 
         let due = now + backoff(MIN_INTERVAL, scan.attempts / 2, MAX_INTERVAL);
         link.scan = Some(Scan { due, attempts: scan.attempts.saturating_add(1), received });
-        self.reached(now, due);
+        self.wake_at(now, due);
     }
 
     /// Whether the peer with this key is being probed at all its addresses.

@@ -35,7 +35,8 @@ impl Pathfinder {
             return;
         }
 
-        self.poll_device(now, MIN_POLL_INTERVAL.max(times(POLL_INTERVAL_PER_PEER, self.links.len() as u64)));
+        let poll_interval = times(POLL_INTERVAL_PER_PEER, self.links.len() as u64);
+        self.poll_device(now, poll_interval.max(MIN_POLL_INTERVAL));
         let Some(link) = self.links.get_mut(&relay) else { return };
         if !link.flow.is_unanswered {
             return;
@@ -66,7 +67,7 @@ impl Pathfinder {
             }
         }
 
-        self.reached(now, now + ATTEMPT_INTERVAL);
+        self.wake_at(now, now + ATTEMPT_INTERVAL);
     }
 
     /// The peers that might replace `relay`, those without NAT first; empty if `relay` forwards for no path. A peer

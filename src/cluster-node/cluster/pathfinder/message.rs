@@ -9,6 +9,9 @@ pub const PORT: u16 = 7124;
 /// The length of the longest message.
 pub const MAX_MESSAGE_BYTES: usize = 48;
 
+/// The bits of the three flags in the first byte of a message.
+const FLAG_BITS: [u8; 3] = [0b100, 0b010, 0b001];
+
 /// The path between two nodes. Both must use the same one, because WireGuard accepts a source address only from the
 /// peer to which it sends packets for that address. Either node may propose a route, and the route that compares as
 /// greater wins.
@@ -75,17 +78,30 @@ impl Note {
 impl Message {
     /// Encodes the message: a byte with the kind and the flags, the fields of a note, and the endpoint.
     pub fn encode(&self) -> Vec<u8> {
-        let (kind, flags, note, seen_at) = match *self {
-            Message::Ping(beat) => (1, [beat.watches, beat.takes_gossip, beat.misses], None, beat.seen_at),
-            Message::Pong(beat) => (2, [beat.watches, beat.takes_gossip, beat.misses], None, beat.seen_at),
-            Message::Carry(note) => (3, [note.asks, note.punches, note.has_session], Some(note), note.seen_at),
-            Message::Carried(note) => (4, [note.asks, note.punches, note.has_session], Some(note), note.seen_at),
+        let kind: u8 = match self {
+            Message::Ping(_) => 1,
+            Message::Pong(_) => 2,
+            Message::Carry(_) => 3,
+            Message::Carried(_) => 4,
+        };
+        let (flags, seen_at) = match self {
+            Message::Ping(beat) | Message::Pong(beat) => ([beat.watches, beat.takes_gossip, beat.misses], beat.seen_at),
+            Message::Carry(note) | Message::Carried(note) => {
+                ([note.asks, note.punches, note.has_session], note.seen_at)
+            }
         };
 
         // The first byte has the three flags in its lowest bits, and the kind above them.
-        let head = flags.iter().fold(kind, |bits, flag| bits << 1 | u8::from(*flag));
+        let mut head = kind << 3;
+        for (bit, is_set) in FLAG_BITS.into_iter().zip(flags) {
+            if is_set {
+                head |= bit;
+            }
+        }
+
         let mut bytes = vec![head];
-        if let Some(Note { peer, route, tag, .. }) = note {
+        if let Message::Carry(note) | Message::Carried(note) = self {
+            let Note { peer, route, tag, .. } = *note;
             let via = route.via.unwrap_or(Ipv4Addr::UNSPECIFIED);
             bytes.extend([peer.octets(), via.octets(), route.epoch.to_be_bytes()].as_flattened());
             bytes.extend(tag);
@@ -106,7 +122,7 @@ impl Message {
     pub fn decode(bytes: &[u8]) -> Option<Message> {
         let (head, rest) = bytes.split_first()?;
         let kind = head >> 3;
-        let flags = [0b100, 0b010, 0b001].map(|bit| head & bit != 0);
+        let flags = FLAG_BITS.map(|bit| head & bit != 0);
 
         match kind {
             1 => decode_heartbeat(rest, flags).map(Message::Ping),
@@ -142,8 +158,10 @@ fn endpoint(bytes: &[u8]) -> Option<Option<SocketAddr>> {
         return Some(None);
     }
     let (port, address) = bytes.split_first_chunk()?;
-    let v4 = <[u8; 4]>::try_from(address).map(IpAddr::from);
-    let address = v4.or_else(|_| <[u8; 16]>::try_from(address).map(IpAddr::from)).ok()?;
+    let address = match <[u8; 4]>::try_from(address) {
+        Ok(v4) => IpAddr::from(v4),
+        Err(_) => IpAddr::from(<[u8; 16]>::try_from(address).ok()?),
+    };
     Some(Some(SocketAddr::new(address, u16::from_be_bytes(*port))))
 }
 

@@ -158,10 +158,11 @@ impl Pathfinder {
         let members: HashMap<&str, &Member> = members.iter().map(|member| (member.name.as_str(), member)).collect();
         let mut new = Vec::new();
         for peer in roster.verified() {
-            let link = self.links.entry(peer.record().address).or_insert_with(|| {
-                new.push(peer.record().address);
-                Link::new(peer.clone(), now.boot())
-            });
+            let mesh_address = peer.record().address;
+            if !self.links.contains_key(&mesh_address) {
+                new.push(mesh_address);
+            }
+            let link = self.links.entry(mesh_address).or_insert_with(|| Link::new(peer.clone(), now.boot()));
 
             let known = link.endpoints();
             let announcements_before = link.session_announcements();
@@ -278,7 +279,7 @@ impl Pathfinder {
             self.await_move(now, address);
             self.watch(now, address, pace);
             self.watch_relay(now, address);
-            self.verify(now, address);
+            self.continue_recheck(now, address);
             self.scan(now, address);
             self.search(now, address, pace);
             self.punch(now, address, pace);
@@ -388,10 +389,15 @@ impl Pathfinder {
 
     /// Whether `due` has come. If not, the next tick is no later than that.
     fn reached(&mut self, now: Time, due: Time) -> bool {
+        self.wake_at(now, due);
+        now >= due
+    }
+
+    /// Schedules a tick for the time `due`, if that is in the future.
+    fn wake_at(&mut self, now: Time, due: Time) {
         if now < due {
             self.due = Some(self.due.map_or(due, |earlier| earlier.min(due)));
         }
-        now >= due
     }
 
     /// Asks for a read of the device, unless one is queued.
@@ -411,5 +417,7 @@ impl Pathfinder {
 
 /// A delay that doubles with each attempt, up to a limit.
 fn backoff(first: Duration, attempts: u32, max: Duration) -> Duration {
-    first.saturating_mul(1 << attempts.min(16)).min(max)
+    // The limit of the exponent only prevents an overflow.
+    let doublings = attempts.min(16);
+    first.saturating_mul(1 << doublings).min(max)
 }

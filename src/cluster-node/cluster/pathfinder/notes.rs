@@ -56,7 +56,7 @@ impl Pathfinder {
         let Search { since, due, attempts, failures, .. } = *search;
         let lacks_tunnel = link.is_direct() && link.session.is_none();
 
-        self.reached(now, since + OUTAGE_DELAY);
+        self.wake_at(now, since + OUTAGE_DELAY);
         if lacks_tunnel && now < since + POLL_DURATION && self.reached(now, since + NAT_GRACE) {
             self.poll_device(now, POLL_INTERVAL);
         }
@@ -83,7 +83,7 @@ impl Pathfinder {
             search.attempts = attempts.saturating_add(1);
             search.failures = failures.saturating_add(1);
         }
-        self.reached(now, due);
+        self.wake_at(now, due);
     }
 
     /// Ends the long pauses in the searches for a first relay, because a further peer may now carry notes.
@@ -201,8 +201,10 @@ impl Pathfinder {
             self.set_route(now, peer, if is_usable { note.route } else { other });
         }
 
-        let relay = self.links.get(&peer).and_then(|link| link.route.via).filter(|via| *via != carrier);
-        let is_stalled = relay.and_then(|via| self.links.get(&via)).is_some_and(|relay| relay.flow.is_stalled());
+        let is_stalled = match self.links.get(&peer).and_then(|link| link.route.via) {
+            Some(via) if via != carrier => self.links.get(&via).is_some_and(|relay| relay.flow.is_stalled()),
+            _ => false,
+        };
         let Some(link) = self.links.get_mut(&peer) else { return };
         link.avoided.retain(|(_, until)| now < *until);
         // A relay that has failed before is still better than no relay, or than one that does not even carry notes.
@@ -227,7 +229,7 @@ impl Pathfinder {
             self.propose(now, peer, Some(carrier));
         }
 
-        self.follow_punch(now, &note, is_moved);
+        self.join_round(now, &note, is_moved);
         let has_news = self.links.get(&peer).is_some_and(|link| link.route != note.route);
         if note.asks || has_news {
             self.send_note(carrier, peer, false);
@@ -275,8 +277,8 @@ impl Pathfinder {
 
     /// Ends the routes through nodes that are gone, or that have no direct tunnel any more.
     pub(super) fn drop_lost_relays(&mut self, now: Time) {
-        let is_lost = |via| !self.links.get(&via).is_some_and(Link::is_direct);
-        let lost = self.links.iter().filter(|(_, link)| link.route.via.is_some_and(is_lost));
+        let can_relay = |via| self.links.get(&via).is_some_and(Link::is_direct);
+        let lost = self.links.iter().filter(|(_, link)| link.route.via.is_some_and(|via| !can_relay(via)));
         for peer in lost.map(|(peer, _)| *peer).collect::<Vec<_>>() {
             self.propose(now, peer, None);
             if let Some(link) = self.links.get_mut(&peer) {

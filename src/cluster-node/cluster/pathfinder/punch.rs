@@ -89,13 +89,13 @@ impl Pathfinder {
                 link.punch.due = due;
                 link.punch.until.get_or_insert(now + ROUND_DURATION);
             }
-            self.reached(now, due);
+            self.wake_at(now, due);
         }
     }
 
     /// Joins the round that the peer reports in `note`. With `is_moved` the peer has a new endpoint, and the round
     /// starts over.
-    pub(super) fn follow_punch(&mut self, now: Time, note: &Note, is_moved: bool) {
+    pub(super) fn join_round(&mut self, now: Time, note: &Note, is_moved: bool) {
         let Some(link) = self.links.get_mut(&note.peer).filter(|link| !link.is_direct()) else { return };
         let has_rested = link.punch.ended_at.is_none_or(|ended_at| now >= ended_at + MIN_REST);
         let joins_round = note.punches && link.punch.until.is_none() && has_rested;
@@ -125,9 +125,12 @@ impl Pathfinder {
         let endpoint = link.punch.seen_at.or(link.peer.endpoint());
         let mut others = link.endpoints();
         others.retain(|other| Some(*other) != endpoint);
-        let probe = (!others.is_empty()).then(|| Output::Probe(link.key(), others));
+        let key = link.key();
+
         self.reset(address, endpoint);
-        self.outputs.extend(probe);
+        if !others.is_empty() {
+            self.outputs.push_back(Output::Probe(key, others));
+        }
     }
 
     fn end_round(&mut self, now: Time, address: Ipv4Addr) {
@@ -137,7 +140,7 @@ impl Pathfinder {
         link.punch.ended_at = Some(now);
         link.punch.due = due;
         self.reset(address, None);
-        self.reached(now, due);
+        self.wake_at(now, due);
     }
 
     /// Drops the tunnel's session, so that a later one proves that the direct path works now.
@@ -162,7 +165,8 @@ fn pause(rounds: u32, ends: [Ipv4Addr; 2]) -> Duration {
 
     // The shortening is `jitter` 256ths of a third of the pause.
     let jitter = u64::from(ends[0].to_bits() ^ ends[1].to_bits()) % 256;
-    let shortening = divided(times(divided(full, 3), jitter), 256);
+    let third = divided(full, 3);
+    let shortening = divided(times(third, jitter), 256);
     full.saturating_sub(shortening)
 }
 

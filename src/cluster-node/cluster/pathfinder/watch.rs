@@ -104,7 +104,7 @@ impl Pathfinder {
         if link.heard_at.is_none() && link.pings > 1 && !link.is_broken() {
             self.tell(address, true);
         }
-        self.reached(now, now + MIN_RETRY_DELAY);
+        self.wake_at(now, now + MIN_RETRY_DELAY);
     }
 
     /// Whether this node has seen for itself that the direct tunnel does not work. If not, it tests the tunnel.
@@ -124,7 +124,7 @@ impl Pathfinder {
     }
 
     /// Continues a recheck. Only a pong ends it, because the peer's pings may pass a tunnel that works one way.
-    pub(super) fn verify(&mut self, now: Time, address: Ipv4Addr) {
+    pub(super) fn continue_recheck(&mut self, now: Time, address: Ipv4Addr) {
         let Some(link) = self.links.get(&address) else { return };
         let Some(Recheck { due, pings }) = link.recheck else { return };
         let retry_delay = retry_delay(link);
@@ -134,7 +134,7 @@ impl Pathfinder {
         let recheck = Recheck { due: now + retry_delay, pings: pings + 1 };
         self.links.entry(address).and_modify(|link| link.recheck = Some(recheck));
         self.send_ping(now, address);
-        self.reached(now, recheck.due);
+        self.wake_at(now, recheck.due);
     }
 
     /// Handles a ping or a pong.
@@ -226,7 +226,8 @@ fn rejoin_host(link: &Link, address: Ipv4Addr) -> Option<IpAddr> {
 
 /// How long a ping waits for its pong.
 fn retry_delay(link: &Link) -> Duration {
-    link.delay.max(link.relay_delay).max(MIN_RETRY_DELAY)
+    let path_delay = link.delay.max(link.relay_delay);
+    path_delay.max(MIN_RETRY_DELAY)
 }
 
 /// When the next ping is due. A node that `yields` waits a little longer, so that only one of the two nodes pings.

@@ -63,7 +63,8 @@ impl Reconciler {
         self.turn.check_started = Some(now);
         // k3s may have joined its cluster since the last check.
         self.actions.push_back(Action::ReadK3sTag);
-        if self.device.revive_at.take_if(|due| *due <= now).is_some() {
+        if self.device.revive_at.is_some_and(|due| due <= now) {
+            self.device.revive_at = None;
             self.actions.push_back(Action::ReviveLink);
         }
         self.actions.push_back(Action::CheckDevice);
@@ -168,20 +169,25 @@ impl Reconciler {
                 };
                 schedule.after_check(started, self.now.boot(), max_interval);
             }
-            None => schedule.after_update(self.now.boot()),
+            None => schedule.after_turn_without_check(self.now.boot()),
         }
-        let others = revive_at.iter().copied().chain(self.roaming.due(self.now));
-        schedule.due = others.fold(schedule.due, Time::min);
+        for due in [*revive_at, self.roaming.due(self.now)].into_iter().flatten() {
+            schedule.due = schedule.due.min(due);
+        }
     }
 
     /// Records that the device matches the roster, and queues the probes of the silent peers.
     fn finish_comparison(&mut self, difference: Difference) {
         self.pathfinder.device_matches();
-        let silent = self.device.peering.done(difference).into_iter();
-        let peers = || self.device.known.iter().flat_map(|known| &known.peers);
-        let psk = |key: WgKey| peers().find(|peer| peer.key == key).map(|peer| peer.psk.clone());
-        let probes: Vec<Probe> =
-            silent.filter_map(|(key, endpoints)| Some(Probe { key, psk: psk(key)?, endpoints })).collect();
+        let silent = self.device.peering.done(difference);
+        let Some(known) = &self.device.known else { return };
+
+        let mut probes = Vec::new();
+        for (key, endpoints) in silent {
+            if let Some(peer) = known.peers.iter().find(|peer| peer.key == key) {
+                probes.push(Probe { key, psk: peer.psk.clone(), endpoints });
+            }
+        }
         if !probes.is_empty() {
             self.actions.push_back(Action::Probe(probes));
         }

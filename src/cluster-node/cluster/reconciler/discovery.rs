@@ -31,9 +31,10 @@ impl Discovery {
         for target in self.join.iter().chain(seeds) {
             let at = socket(target, port);
             let is_duplicate = |other: &String| other == target || (at.is_some() && socket(other, port) == at);
-            if !at.is_some_and(is_own) && !all.iter().any(is_duplicate) {
-                all.push(target.clone());
+            if at.is_some_and(is_own) || all.iter().any(is_duplicate) {
+                continue;
             }
+            all.push(target.clone());
         }
         all
     }

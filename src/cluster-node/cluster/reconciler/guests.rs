@@ -76,7 +76,7 @@ impl Reconciler {
 
     /// Queues the next action that the guests need, and returns whether there is one. First unwanted peers are removed,
     /// then the rules are loaded, and then peers are added.
-    pub(super) fn follow_guests(&mut self) -> bool {
+    pub(super) fn queue_guest_action(&mut self) -> bool {
         if !self.guests.has_rules || !self.device.is_open {
             return false;
         }
@@ -118,7 +118,8 @@ impl Reconciler {
             return true;
         }
 
-        if std::mem::take(&mut self.guests.is_fresh) {
+        if self.guests.is_fresh {
+            self.guests.is_fresh = false;
             let handshakes = peers.iter().filter_map(|peer| Some((peer.key, peer.handshake?))).collect();
             let mesh = Some(self.own.subnet);
             let device = GuestDevice { handshakes, displaced, mesh, failure: self.guests.failure.clone() };
@@ -153,7 +154,8 @@ impl Reconciler {
 
 /// Whether `peer` is one of the `wanted` guests, with exactly that guest's address and no preshared key.
 fn is_as_wanted(peer: &ObservedPeer, wanted: &BTreeMap<WgKey, Ipv4Addr>) -> bool {
-    wanted.get(&peer.key).is_some_and(|address| peer.allowed == [((*address).into(), 32)] && !peer.psk.is_some())
+    let Some(&address) = wanted.get(&peer.key) else { return false };
+    peer.allowed == [(IpAddr::V4(address), 32)] && !peer.psk.is_some()
 }
 
 /// The peer of a guest. It has no keepalive, because a node must not keep calling a laptop that has gone.

@@ -51,7 +51,11 @@ impl History {
         if alone && roster.verified().any(|peer| peer.status() == Status::Failed) {
             self.lost_all_at = Some(now.boot());
         }
-        self.alone_since = if alone { self.alone_since.or(Some(now.boot())) } else { None };
+        if alone {
+            self.alone_since.get_or_insert(now.boot());
+        } else {
+            self.alone_since = None;
+        }
         self.last_reply = Some(now.boot());
         self.silent_since = None;
     }

@@ -142,20 +142,27 @@ impl Joins {
             lost.retain(|address| !self.targets.contains(address));
         }
 
-        out.extend(self.search.next(own, &lost, alive().count(), now.whole_seconds().boot()).map(Action::Seek));
-        out.extend(self.lookups.next(own, &names, alive().count(), now.whole_seconds().boot()).map(Action::LookUp));
+        let nodes = alive().count();
+        let rounded_now = now.whole_seconds().boot();
+        if let Some(address) = self.search.next(own, &lost, nodes, rounded_now) {
+            out.push_back(Action::Seek(address));
+        }
+        if let Some(name) = self.lookups.next(own, &names, nodes, rounded_now) {
+            out.push_back(Action::LookUp(name));
+        }
         let all_due = if alone && !self.targets.is_empty() { self.join_all(was_alone, now, out) } else { None };
-        let due = [self.search.due(), self.lookups.due()].into_iter().flatten();
-        self.due = due.chain(all_due).min();
+        self.due = [self.search.due(), self.lookups.due(), all_due].into_iter().flatten().min();
     }
 
     /// Takes the present addresses of a name, and seeks those without a living member.
     pub(super) fn looked_up(&mut self, name: String, found: &[SocketAddr], now: Now, out: &mut VecDeque<Action>) {
         let absent: Vec<String> =
             found.iter().filter(|at| self.is_absent(**at)).take(MAX_SEEDS).map(ToString::to_string).collect();
-        out.extend(
-            absent.iter().filter(|at| self.search.may_try(at, now.whole_seconds().boot())).cloned().map(Action::Seek),
-        );
+        for address in &absent {
+            if self.search.may_try(address, now.whole_seconds().boot()) {
+                out.push_back(Action::Seek(address.clone()));
+            }
+        }
         self.resolved.insert(name, absent);
     }
 
@@ -175,13 +182,18 @@ impl Joins {
     /// of `node-agent join` count only while a member is missing, so a complete cluster causes no lookups.
     fn sought(&self, port: u16) -> (Vec<String>, Vec<String>) {
         let missing = self.sightings.missing();
-        let last_addresses = missing.iter().flat_map(|member| &member.addresses).map(ToString::to_string);
-        let joined: &[String] = if missing.is_empty() { &[] } else { &self.joined };
+        let mut candidates = self.targets.clone();
+        if !missing.is_empty() {
+            candidates.extend_from_slice(&self.joined);
+        }
+        for member in missing {
+            candidates.extend(member.addresses.iter().map(ToString::to_string));
+        }
 
         let mut lost = Vec::new();
         let mut names = Vec::new();
         let mut known = BTreeSet::new();
-        for target in self.targets.iter().chain(joined).cloned().chain(last_addresses) {
+        for target in candidates {
             match socket(&target, port) {
                 Some(at) if self.is_absent(at) && known.insert(at) => lost.push(target),
                 None if !missing.is_empty() && !names.contains(&target) => names.push(target),

@@ -275,20 +275,20 @@ impl Reconciler {
             if self.pending.membership && self.step != Step::Finished {
                 match self.membership.next(self.now) {
                     Some(action) => return Some(Action::Membership(action)),
-                    None => self.follow_membership(),
+                    None => self.apply_membership(),
                 }
                 continue;
             }
 
             if let Some(output) = self.pathfinder.pop() {
-                self.follow_pathfinder(output);
+                self.apply_path_output(output);
                 continue;
             }
 
             self.step = match self.step {
                 Step::Idle if self.pending.turn => self.begin_turn(),
                 Step::Idle | Step::Finished => return None,
-                Step::Roster => self.follow_members(),
+                Step::Roster => self.apply_gossip_members(),
                 Step::Record => {
                     self.settle();
                     self.roam();
@@ -307,7 +307,7 @@ impl Reconciler {
                 Step::Compare => self.compare_device(true),
                 Step::CompareAgain => self.compare_device(false),
                 Step::Report => {
-                    if self.follow_guests() {
+                    if self.queue_guest_action() {
                         continue;
                     }
                     let Turn { device_failed, new_members, .. } = self.turn;
@@ -324,8 +324,16 @@ impl Reconciler {
 
     /// When the caller passes [`Event::Wake`] at the latest.
     pub fn deadline(&self) -> Time {
-        let join_due = if self.gossip_connected { self.joins.due } else { None };
-        join_due.into_iter().chain(self.membership.deadline()).fold(self.device.schedule.due, Time::min)
+        let mut deadline = self.device.schedule.due;
+        if self.gossip_connected
+            && let Some(due) = self.joins.due
+        {
+            deadline = deadline.min(due);
+        }
+        if let Some(due) = self.membership.deadline() {
+            deadline = deadline.min(due);
+        }
+        deadline
     }
 
     /// The state from which this node makes its record.

@@ -66,7 +66,9 @@ impl OwnRecord {
     pub fn tags(&self, k3s_tags: &k3s_policy::TagValues) -> Tags {
         let record = self.record();
         let mut tags = record.tags(&self.identity, &self.keyring);
-        tags.extend(k3s_tags.role.clone().map(|tag| (k3s_policy::TAG.to_owned(), tag)));
+        if let Some(role) = &k3s_tags.role {
+            tags.insert(k3s_policy::TAG.to_owned(), role.clone());
+        }
 
         if record::fits(&tags, membership::TAG, membership::TAG_VALUE) {
             tags.insert(membership::TAG.to_owned(), membership::TAG_VALUE.to_owned());

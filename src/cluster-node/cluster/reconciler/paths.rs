@@ -59,7 +59,7 @@ impl Reconciler {
     }
 
     /// Applies an output of the pathfinder, or queues the action for it.
-    pub(super) fn follow_pathfinder(&mut self, output: Output) {
+    pub(super) fn apply_path_output(&mut self, output: Output) {
         match output {
             Output::Send(to, message) => self.actions.push_back(Action::SendPathMessage(to, message)),
             Output::ReadDevice if self.device.is_open => self.actions.push_back(Action::ReadDevice),

@@ -12,7 +12,7 @@ use mesh::{NodeId, WgKey};
 
 impl Reconciler {
     /// Applies the keys and the excluded identities to the record, the tags and the roster.
-    pub(super) fn follow_membership(&mut self) {
+    pub(super) fn apply_membership(&mut self) {
         self.pending.membership = false;
         // A turn that is still reading its inputs will update the roster and report anyway.
         let needs_turn = self.step != Step::Roster;
@@ -73,7 +73,7 @@ impl Reconciler {
 
     /// Updates the roster if the members or the keys have changed, and reacts to a new membership. Returns the next
     /// step.
-    pub(super) fn follow_members(&mut self) -> Step {
+    pub(super) fn apply_gossip_members(&mut self) -> Step {
         let new_keys = std::mem::take(&mut self.pending.keys);
         let new_members = self.turn.new_members;
         let Some(members) = self.members.take() else { return Step::Record };
@@ -102,7 +102,7 @@ impl Reconciler {
 
         // If this node has to leave its mesh address, the reconciler ends with that action.
         let action = match self.roster.lost() {
-            Some(taken) if new_members => self.move_from(&taken).or(Some(Action::SubnetFull)),
+            Some(taken) if new_members => Some(self.move_from(&taken).unwrap_or(Action::SubnetFull)),
             _ => self.yield_address(),
         };
         let Some(action) = action else { return Step::Record };
@@ -162,7 +162,7 @@ impl Reconciler {
         }
 
         if let Some(from) = shown {
-            match self.roaming.follow(from, &self.host, &self.discovery, self.now) {
+            match self.roaming.address_change(from, &self.host, &self.discovery, self.now) {
                 Some(AddressChange::To(to)) => {
                     self.log(Notice::HostMoved { from, to });
                     self.actions.push_back(Action::Advertise(to));
@@ -184,7 +184,9 @@ impl Reconciler {
     /// Signs the record, and adds the unsigned tags.
     pub(super) fn signed_tags(&self) -> Tags {
         let mut tags = self.own.tags(&self.k3s_tag);
-        tags.retain(|tag, _| tag != membership::TAG || self.membership.is_direct());
+        if !self.membership.is_direct() {
+            tags.remove(membership::TAG);
+        }
         mesh::other_addresses::add(&mut tags, &self.other_addresses());
         if self.membership.is_own_ephemeral() && record::fits(&tags, membership::EPHEMERAL_TAG, "") {
             tags.insert(membership::EPHEMERAL_TAG.to_owned(), String::new());

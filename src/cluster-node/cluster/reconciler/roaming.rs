@@ -40,7 +40,13 @@ impl Roaming {
     }
 
     /// Compares the host with the address `shown` in gossip. Returns each change once.
-    pub(super) fn follow(&mut self, shown: IpAddr, host: &Host, setup: &Discovery, now: Now) -> Option<AddressChange> {
+    pub(super) fn address_change(
+        &mut self,
+        shown: IpAddr,
+        host: &Host,
+        setup: &Discovery,
+        now: Now,
+    ) -> Option<AddressChange> {
         let now = now.whole_seconds().boot();
         if let Some(named) = host.named {
             return self.tracker.update(shown, &[named], Some(named), now).map(AddressChange::To);

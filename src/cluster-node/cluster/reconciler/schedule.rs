@@ -55,8 +55,9 @@ impl Schedule {
         self.interval = self.interval.saturating_mul(2).min(max_interval);
     }
 
-    /// Brings the next check forward after a turn without one, if that turn has shortened the interval.
-    pub(super) fn after_update(&mut self, now: Time) {
-        self.due = self.due.min(self.cooldown_end.max(now + self.interval));
+    /// Makes the next check due within the interval, which the turn may have shortened. The cooldown still applies.
+    pub(super) fn after_turn_without_check(&mut self, now: Time) {
+        let latest = self.cooldown_end.max(now + self.interval);
+        self.due = self.due.min(latest);
     }
 }

@@ -59,7 +59,8 @@ impl Membership {
         let joined_with = self.ledger.join_of(&author).ok_or(Refused::NotYet)?.key.clone();
         let entries = nodes.iter().map(|node| node.node_id.clone()).collect();
         // A replacement must not have the digest of the addition that it removes, so its time is always later.
-        let at_ms = self.now.unix().millis().max(earlier.map_or(0, |one| one.at_ms.saturating_add(1)));
+        let earliest_ms = earlier.map_or(0, |one| one.at_ms.saturating_add(1));
+        let at_ms = self.now.unix().millis().max(earliest_ms);
         let mut statements = self.removals(&name);
         let guest = Guest { author, joined_with, at_ms, name, key, key_made_by, address, services, entries, endpoint };
         let (digest, addition) = Change::Add(guest.clone()).sign(&self.identity);
@@ -112,8 +113,8 @@ impl Membership {
         let joined = self.ledger.members().filter_map(|join| self.ledger.statement_of(&join.node)?.record());
         let listed = self.observed.iter().filter_map(|(name, seen)| seen.signed_record(name));
         let others = self.stored.guests.additions().map(|(_, guest)| guest).filter(|guest| guest.key != key);
-        let taken: BTreeSet<Ipv4Addr> =
-            joined.chain(listed).map(|record| record.address).chain(others.map(|guest| guest.address)).collect();
+        let mut taken: BTreeSet<Ipv4Addr> = joined.chain(listed).map(|record| record.address).collect();
+        taken.extend(others.map(|guest| guest.address));
         if let Some(earlier) = earlier
             && mesh.is_host_address(earlier)
             && !taken.contains(&earlier)

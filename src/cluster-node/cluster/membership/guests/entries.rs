@@ -103,11 +103,14 @@ impl Membership {
         }
 
         // The candidates are the node's announced endpoints, and those through which any member has joined it.
-        let witnesses = self.guests.peers.iter().filter(|(key, _)| self.ledger.member_with(**key).is_some());
-        let joined =
-            [&self.guests.joined_endpoints].into_iter().chain(witnesses.map(|(_, peer)| &peer.joined_endpoints));
-        let all = record.endpoints.iter().chain(joined.filter_map(|endpoints| endpoints.get(&record.key)));
-        let endpoint = all.copied().min_by_key(Scope::of)?;
+        let mut candidates = record.endpoints.clone();
+        candidates.extend(self.guests.joined_endpoints.get(&record.key));
+        for (witness_key, witness) in &self.guests.peers {
+            if self.ledger.member_with(*witness_key).is_some() {
+                candidates.extend(witness.joined_endpoints.get(&record.key));
+            }
+        }
+        let endpoint = candidates.into_iter().min_by_key(Scope::of)?;
 
         Some(EntryNode {
             name: name.to_owned(),

@@ -97,8 +97,15 @@ impl Change {
             Change::Add(guest) => ledger.joins().any(|join| join.node == *author && join.key == guest.joined_with),
             Change::Remove { .. } => ledger.join_of(author).is_some(),
         };
-        let is_accepted = || ledger.barriers().all(|(_, one)| !one.expels(author) || one.accepts.contains(digest));
-        has_joined && (!ledger.is_expelled(author) || is_accepted())
+        if !has_joined {
+            return false;
+        }
+        if !ledger.is_expelled(author) {
+            return true;
+        }
+
+        let mut expelling = ledger.barriers().filter(|(_, barrier)| barrier.expels(author));
+        expelling.all(|(_, barrier)| barrier.accepts.contains(digest))
     }
 
     fn removes(&self) -> Option<&Digest> {

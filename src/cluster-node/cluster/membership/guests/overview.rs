@@ -208,18 +208,23 @@ impl Membership {
     fn is_without_guests(&self, node: &NodeId) -> bool {
         let peer = self.ledger.join_of(node).and_then(|join| self.guests.peers.get(&join.wireguard));
         let has_none = peer.is_some_and(|peer| peer.has_guests == Some(false));
-        node != self.own_id() && self.live_peers().any(|live| live.node == node && (has_none || !live.seen.direct))
+        let mut listings = self.live_peers().filter(|live| live.node == node);
+        listings.any(|live| has_none || !live.seen.direct)
     }
 
     /// Whether a live member with another identity has the name of `node`.
     fn is_reinstalled(&self, node: &NodeId) -> bool {
-        let namesake = self.observed.get(&self.name_of(node)).filter(|seen| seen.is_alive());
-        namesake.and_then(|seen| seen.node.as_ref()).is_some_and(|other| other != node && self.ledger.is_member(other))
+        let Some(namesake) = self.observed.get(&self.name_of(node)) else { return false };
+        let Some(other) = &namesake.node else { return false };
+        namesake.is_alive() && other != node && self.ledger.is_member(other)
     }
 
     fn is_down(&self, node: &NodeId) -> bool {
         let has_waited = self.connected_since.is_some_and(|since| self.now.boot() >= since + DISCOVERY_WAIT);
-        self.by_node().get(node).map_or(has_waited, |seen| !seen.is_alive())
+        match self.by_node().get(node) {
+            Some(seen) => !seen.is_alive(),
+            None => has_waited,
+        }
     }
 
     /// Whether `node` can stay the gateway of a guest that is renewed.
@@ -316,7 +321,9 @@ impl Membership {
             let peer = self.guests.peers.get(&join.wireguard);
             if join.node == *self.own_id() {
                 let is_checked = self.guests.checked_at.is_some_and(|at| at >= self.guests.surveyed_at);
-                all.failed.extend(self.guest_failure().map(|cause| (name.clone(), cause)));
+                if let Some(cause) = self.guest_failure() {
+                    all.failed.push((name.clone(), cause));
+                }
                 if !is_checked && !self.stored.guests.is_empty() {
                     all.waiting.push(name);
                 }
@@ -328,7 +335,13 @@ impl Membership {
                 Some(seen) if !seen.direct => all.older.push(name),
                 Some(_) if self.lacks_guests(join.wireguard) => all.waiting.push(name),
                 Some(_) if peer.is_some_and(|peer| peer.has_guests == Some(false)) => all.older.push(name),
-                Some(_) => all.failed.extend(peer.and_then(|peer| peer.failure.clone()).map(|cause| (name, cause))),
+                Some(_) => {
+                    if let Some(peer) = peer
+                        && let Some(cause) = &peer.failure
+                    {
+                        all.failed.push((name, cause.clone()));
+                    }
+                }
             }
         }
 

@@ -104,8 +104,8 @@ impl Membership {
         self.guests.check_wanted |= survey && !self.stored.guests.is_empty();
 
         // The survey waits until the member has read its device since the survey began.
-        let is_fresh =
-            checked_ago_ms.is_some_and(|ago_ms| ago_ms <= millis(self.now.boot().since(self.guests.surveyed_at)));
+        let survey_age_ms = millis(self.now.boot().since(self.guests.surveyed_at));
+        let is_fresh = checked_ago_ms.is_some_and(|ago_ms| ago_ms <= survey_age_ms);
         // A member is exempt if it has no guests, or if it is in no guest's file and has read its device since the
         // guests last changed.
         let is_exempt = state.is_none() || (checked_ago_ms.is_some() && !self.is_entry(from));
@@ -160,8 +160,10 @@ impl Membership {
         let max_plausible = self.now.whole_seconds().unix() + MAX_CLOCK_LEAD;
         let interval_of = |time: UnixTime| time.secs() / HANDSHAKE_STORE_INTERVAL.as_secs();
         for (key, at) in seen.iter().filter(|(_, at)| **at <= max_plausible) {
-            let known =
-                guests.handshakes.get(key).copied().filter(|known| *known <= max_plausible).unwrap_or(UnixTime::EPOCH);
+            let known = match guests.handshakes.get(key) {
+                Some(&known) if known <= max_plausible => known,
+                _ => UnixTime::EPOCH,
+            };
             if *at > known && guests.additions().any(|(_, guest)| guest.key == *key) {
                 guests.handshakes.insert(*key, *at);
                 self.storage.outdated |= interval_of(*at) != interval_of(known);

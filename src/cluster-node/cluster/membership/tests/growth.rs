@@ -216,7 +216,11 @@ fn the_ledger_stays_small_under_churn_and_a_node_that_was_off_throughout_returns
         assert_eq!(network.node(at).expel(permanent.as_str()), Ok(1));
         network.pass(1);
         expelled.insert(permanent);
-        assert!(passing.iter().all(|node| (0..4).all(|at| network.node(at).0.forget(node))));
+        for node in &passing {
+            for host in 0..4 {
+                assert!(network.node(host).0.forget(node), "node{host} keeps {node}");
+            }
+        }
         network.rotate(at, 1);
     }
 
@@ -258,7 +262,10 @@ fn a_node_returns_through_summaries_after_all_members_that_it_knew_are_expelled(
     network.assert_members(&[0, 1]);
 
     let ledger = &network.node(1).0.ledger;
-    assert!(keys.iter().all(|key| ledger.has_retired(key.id()) && !ledger.exposed_to(key.id()).is_empty()));
+    for key in &keys {
+        assert!(ledger.has_retired(key.id()), "{key:?}");
+        assert!(!ledger.exposed_to(key.id()).is_empty(), "{key:?}");
+    }
 }
 
 #[test]
@@ -381,7 +388,8 @@ fn a_member_that_was_off_learns_that_a_forgotten_node_is_no_longer_ephemeral() {
     network.hosts[1].side = 1;
     network.hosts[2].side = 2;
     network.pass(1);
-    assert!((0..2).all(|at| network.node(at).0.forget(&node)));
+    assert!(network.node(0).0.forget(&node));
+    assert!(network.node(1).0.forget(&node));
 
     network.node(2).0.ephemeral = false;
     network.hosts[2].side = 0;
@@ -442,7 +450,9 @@ fn a_new_configured_key_keeps_the_expulsions_if_an_ephemeral_container_restarts_
     network.node(0).expel("node2").unwrap();
     network.pass(2);
     network.add(true);
-    [3, 0, 1].into_iter().for_each(|at| network.configure(at, key(9)));
+    for at in [3, 0, 1] {
+        network.configure(at, key(9));
+    }
     network.assert_members(&[0, 1, 3]);
     assert!([0, 1, 3].iter().all(|at| network.node(*at).0.ledger.refused().len() == 1));
 }
@@ -735,7 +745,10 @@ fn a_lost_expulsion_does_not_make_a_new_node_give_a_key_to_the_expelled_one() {
     network.hosts[2].side = 0;
     let file = network.node(0).0.expelled();
     network.restart(0, |stored| {
-        stored.statements.retain(|one| !matches!(&one.statement.body, Body::Barrier(one) if !one.expels.is_empty()));
+        stored.statements.retain(|entry| match &entry.statement.body {
+            Body::Barrier(barrier) => barrier.expels.is_empty(),
+            Body::Join(_) | Body::Key(_) => true,
+        });
         stored.damaged = true;
     });
     let own = &mut network.node(0).0;
