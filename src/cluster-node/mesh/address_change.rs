@@ -72,7 +72,11 @@ impl AddressTracker {
     /// The time until the next check is due; `None` if no change is pending.
     pub fn until_due(&self, now: Time) -> Option<Duration> {
         let (address, since) = self.candidate?;
-        (self.announced != Some(address)).then(|| (since + STABLE_TIME).since(now))
+        if self.announced == Some(address) {
+            return None;
+        }
+        let due = since + STABLE_TIME;
+        Some(due.since(now))
     }
 }
 

@@ -173,11 +173,13 @@ mod tests {
     #[test]
     fn a_peer_whose_boot_id_keeps_changing_is_replaced_once_a_minute() {
         let mut boots = known();
-        let replaced_at = (NOW..NOW + 600).filter(|now| {
-            boots.observe(if now % 2 == 0 { 8 } else { 9 }, unix(*now));
-            boots.needs_replacing(&peer(None), unix(*now))
-        });
-        let replaced_at: Vec<u64> = replaced_at.map(|now| now - NOW).collect();
+        let mut replaced_at: Vec<u64> = Vec::new();
+        for now in NOW..NOW + 600 {
+            boots.observe(if now.is_multiple_of(2) { 8 } else { 9 }, unix(now));
+            if boots.needs_replacing(&peer(None), unix(now)) {
+                replaced_at.push(now - NOW);
+            }
+        }
         assert_eq!(replaced_at, (0..10).map(|minute| minute * MIN_REPLACE_INTERVAL_SECS).collect::<Vec<_>>());
     }
 
@@ -223,8 +225,11 @@ mod tests {
                     Step::Pass(seconds) => now += seconds,
                     Step::Check if boots.needs_replacing(&held, unix(now)) => {
                         let is_older = held.handshake.is_none_or(|at| at < unix(observed_at));
-                        prop_assert!(is_older, "{held:?}, the news at {observed_at}");
-                        prop_assert!(replaced_at.last().is_none_or(|last| *last < observed_at && now - last >= MIN_REPLACE_INTERVAL_SECS), "{replaced_at:?}");
+                        prop_assert!(is_older, "{held:?}, the boot id changed at {observed_at}");
+                        if let Some(&previous) = replaced_at.last() {
+                            prop_assert!(previous < observed_at, "{replaced_at:?}");
+                            prop_assert!(now - previous >= MIN_REPLACE_INTERVAL_SECS, "{replaced_at:?}");
+                        }
                         replaced_at.push(now);
                         held.handshake = None;
                     }

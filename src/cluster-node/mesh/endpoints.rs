@@ -88,10 +88,10 @@ impl EndpointSelector {
     /// Replaces the announced endpoints of all peers. Peers that are missing are forgotten.
     pub fn announce(&mut self, announced: impl IntoIterator<Item = (WgKey, Announced)>) {
         let mut before = std::mem::take(&mut self.0);
-        self.0 = announced
-            .into_iter()
-            .map(|(key, announced)| (key, before.remove(&key).unwrap_or_default().announce(announced)))
-            .collect();
+        for (key, endpoints) in announced {
+            let state = before.remove(&key).unwrap_or_default();
+            self.0.insert(key, state.announce(endpoints));
+        }
     }
 
     /// Replaces the announced endpoints of the peers with these keys. A peer that is in `keys` but not in `announced`
@@ -276,7 +276,8 @@ impl EndpointSelector {
         state.since = Some(now);
         state.probe_due = endpoints.len() > 1;
         // After the last endpoint the attempts start over. An endpoint that the device has already is not set again.
-        next.or(endpoints.first()).copied().filter(|endpoint| Some(*endpoint) != peer.endpoint)
+        let chosen = next.or(endpoints.first()).copied();
+        if chosen == peer.endpoint { None } else { chosen }
     }
 }
 
@@ -286,12 +287,15 @@ impl PeerState {
         let old_endpoints = self.announced.endpoints(None);
         let new_endpoints = announced.endpoints(None);
         // Only an endpoint that was announced can be abandoned. The source address of a peer behind NAT never was.
-        let abandoned = self.abandoned.or(self.last_source.filter(|last_source| old_endpoints.contains(last_source)));
-        PeerState {
-            abandoned: abandoned.filter(|abandoned| !new_endpoints.is_empty() && !new_endpoints.contains(abandoned)),
-            announced,
-            ..self
-        }
+        let in_use = match (self.abandoned, self.last_source) {
+            (Some(abandoned), _) => Some(abandoned),
+            (None, Some(source)) if old_endpoints.contains(&source) => Some(source),
+            (None, _) => None,
+        };
+
+        let is_still_announced = in_use.is_some_and(|endpoint| new_endpoints.contains(&endpoint));
+        let abandoned = if is_still_announced || new_endpoints.is_empty() { None } else { in_use };
+        PeerState { announced, abandoned, ..self }
     }
 }
 
@@ -409,7 +413,7 @@ mod tests {
 
         selector.choose(&silent, None, NOW + Duration::from_secs(3 * ATTEMPT_SECS));
         selector.choose(&peer("192.0.2.1:1", Some(NOW + Duration::from_secs(30))), None, NOW + Duration::from_secs(31));
-        assert_eq!(selector.take_due_probes(), [], "it lives meanwhile");
+        assert_eq!(selector.take_due_probes(), [], "a new session cancels the due probe");
     }
 
     #[test]

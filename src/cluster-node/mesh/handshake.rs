@@ -56,7 +56,8 @@ impl Handshake {
         let ephemeral = StaticSecret::from(*ephemeral);
         let peer_key = PublicKey::from(peer.0);
         let mut chain = digest(&[CONSTRUCTION]);
-        let mut hash = digest(&[&*digest(&[&*chain, IDENTIFIER]), &peer.0]);
+        let mut hash = digest(&[&*chain, IDENTIFIER]);
+        hash = digest(&[&*hash, &peer.0]);
         let mut message = [&[INITIATION_TYPE, 0, 0, 0], &sender_index[..]].concat();
 
         let public = PublicKey::from(&ephemeral).to_bytes();
@@ -75,7 +76,8 @@ impl Handshake {
             message.extend(sealed);
         }
 
-        let mut mac = <Blake2sMac<U16> as Mac>::new(&(*digest(&[MAC1, &peer.0])).into());
+        let mac_key = digest(&[MAC1, &peer.0]);
+        let mut mac = <Blake2sMac<U16> as Mac>::new(&(*mac_key).into());
         mac.update(&message);
         message.extend(mac.finalize().into_bytes());
         // The cookie is empty, so a peer under load does not answer.
@@ -105,7 +107,8 @@ impl Handshake {
         }
 
         let [_, mixed, key] = kdf(&chain, self.psk.bytes());
-        let hash = digest(&[&*digest(&[&*self.hash, &public]), &*mixed]);
+        let mut hash = digest(&[&*self.hash, &public]);
+        hash = digest(&[&*hash, &*mixed]);
         let tag = Tag::from_slice(response.get(44..60)?);
         let cipher = ChaCha20Poly1305::new((&*key).into());
         cipher.decrypt_in_place_detached(&Nonce::default(), &*hash, &mut [], tag).ok()
@@ -140,7 +143,11 @@ fn kdf<const N: usize>(chain: &Hash, input: &[u8]) -> [Hash; N] {
     let mut counter = 0;
     [(); N].map(|()| {
         counter += 1;
-        let next = hmac(&secret, [last.as_ref().map_or(&[][..], |last| &last[..]), &[counter]]);
+        let previous: &[u8] = match &last {
+            Some(key) => &key[..],
+            None => &[],
+        };
+        let next = hmac(&secret, [previous, &[counter]]);
         last = Some(next.clone());
         next
     })

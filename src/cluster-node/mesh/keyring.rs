@@ -67,8 +67,9 @@ impl Keyring {
 
     /// Computes the MAC of `message` with the primary key: the first 16 bytes of a keyed BLAKE2b-256.
     pub fn tag(&self, message: &[u8]) -> [u8; MAC_BYTES] {
-        let full = self.0.first().map(|primary| primary.mac(message).finalize().into_bytes());
-        full.and_then(|full| full.first_chunk().copied()).unwrap_or_default()
+        let Some(primary) = self.0.first() else { return [0; MAC_BYTES] };
+        let full = primary.mac(message).finalize().into_bytes();
+        full.first_chunk().copied().unwrap_or_default()
     }
 
     /// Whether `tag` is a valid MAC of `message` under any of the keys.
@@ -80,7 +81,9 @@ impl Keyring {
     /// lacks that key.
     pub(super) fn pair_key(&self, common_key: Fingerprint, one: WgKey, other: WgKey) -> Option<Psk> {
         let key = self.0.iter().find(|key| key.fingerprint == common_key)?;
-        Some(Psk(key.derive(&[PAIR_LABEL, &one.min(other).0, &one.max(other).0])))
+        let lower = one.min(other);
+        let higher = one.max(other);
+        Some(Psk(key.derive(&[PAIR_LABEL, &lower.0, &higher.0])))
     }
 }
 

@@ -24,7 +24,10 @@ pub fn add(tags: &mut Tags, addresses: &[IpAddr]) {
     });
     let mut list: Option<String> = None;
     for address in ordered.iter().take(MAX_ADDRESSES) {
-        let longer = list.as_ref().map_or_else(|| address.to_string(), |list| format!("{list},{address}"));
+        let longer = match &list {
+            Some(list) => format!("{list},{address}"),
+            None => address.to_string(),
+        };
         if fits(tags, TAG, &longer) {
             list = Some(longer);
         }

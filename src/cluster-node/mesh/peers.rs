@@ -122,10 +122,16 @@ pub fn diff(
             continue;
         }
 
-        let followed_endpoint = answered.filter(|answered| selector.should_follow(peer, *answered));
-        let endpoint = match steered {
-            Some(_) => None,
-            None => followed_endpoint.or_else(|| selector.choose(peer, spec.endpoint, now)),
+        let follows_answer = match answered {
+            Some(answered) => selector.should_follow(peer, answered),
+            None => false,
+        };
+        let endpoint = if steered.is_some() {
+            None
+        } else if follows_answer {
+            answered
+        } else {
+            selector.choose(peer, spec.endpoint, now)
         };
         let behind_nat = spec.keepalive != 0 && selector.is_behind_nat(peer, now);
         let interval = if behind_nat { spec.keepalive.min(NAT_KEEPALIVE_SECS) } else { spec.keepalive };
@@ -157,19 +163,24 @@ pub fn diff(
 fn normalized(own: Option<WgKey>, desired: &[PeerSpec]) -> Vec<PeerSpec> {
     let mut seen_keys = BTreeSet::new();
     let mut claimed_networks = BTreeSet::new();
-    desired
-        .iter()
-        .filter(|spec| spec.key != WgKey([0; 32]) && Some(spec.key) != own && seen_keys.insert(spec.key))
-        .map(|spec| {
-            let networks: BTreeSet<(IpAddr, u8)> = spec
-                .allowed
-                .iter()
-                .filter_map(|(address, prefix)| network(*address, *prefix))
-                .filter(|network| claimed_networks.insert(*network))
-                .collect();
-            PeerSpec { allowed: networks.into_iter().collect(), ..spec.clone() }
-        })
-        .collect()
+    let mut peers = Vec::new();
+    for spec in desired {
+        if spec.key == WgKey([0; 32]) || Some(spec.key) == own || !seen_keys.insert(spec.key) {
+            continue;
+        }
+
+        let mut allowed = Vec::new();
+        for (address, prefix) in &spec.allowed {
+            if let Some(network) = network(*address, *prefix)
+                && claimed_networks.insert(network)
+            {
+                allowed.push(network);
+            }
+        }
+        allowed.sort_unstable();
+        peers.push(PeerSpec { allowed, ..spec.clone() });
+    }
+    peers
 }
 
 /// The network of `address` with the host bits cleared, as the kernel stores it; `None` if `prefix` is too long.
@@ -498,7 +509,11 @@ mod tests {
                 let there = PeerSpec { endpoint: Some(at("192.0.2.2:2")), ..wanted[0].clone() };
                 assert_eq!(made, [Operation::Remove(key(1)), Operation::Add(there)]);
             }
-            assert_eq!(diff(&observed, &wanted, &mut selector, NOW + Duration::from_secs(2)), [], "once");
+            assert_eq!(
+                diff(&observed, &wanted, &mut selector, NOW + Duration::from_secs(2)),
+                [],
+                "an answer is used only once"
+            );
         }
     }
 

@@ -71,7 +71,8 @@ pub type Tags = BTreeMap<String, String>;
 /// Whether Serf accepts `tags` together with the further tag `key`, within its limit of 512 bytes.
 pub fn fits(tags: &Tags, key: &str, value: &str) -> bool {
     // The header of a msgpack map has two bytes more from 16 pairs on.
-    let header = if tags.len() < 15 { 0 } else { 2 };
+    let pairs = tags.len() + 1;
+    let header = if pairs < 16 { 0 } else { 2 };
     encoded_size(tags) + header + string_size(key) + string_size(value) < 512
 }
 
@@ -111,7 +112,7 @@ impl Record {
     pub fn tags(&self, identity: &Identity, keyring: &Keyring) -> Tags {
         let bytes = self.signed_bytes();
         let list = |all: &[SocketAddr]| all.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
-        let tags = [
+        let mut tags = vec![
             ("v", VERSION.to_owned()),
             ("id", self.node_id.to_string()),
             ("wg", STANDARD_NO_PAD.encode(self.key.0)),
@@ -123,18 +124,20 @@ impl Record {
             ("mac", STANDARD_NO_PAD.encode(keyring.tag(&bytes))),
         ];
 
-        let settled = self.settled.then(|| ("st", SETTLED.to_owned()));
-        let boot_id = self.boot_id.map(|boot_id| ("up", format!("{boot_id:08x}")));
-        let mtu = self.mtu.map(|mtu| ("mtu", mtu.to_string()));
-        let endpoints = (!self.endpoints.is_empty()).then(|| ("eps", list(&self.endpoints)));
+        if self.settled {
+            tags.push(("st", SETTLED.to_owned()));
+        }
+        if let Some(boot_id) = self.boot_id {
+            tags.push(("up", format!("{boot_id:08x}")));
+        }
+        if let Some(mtu) = self.mtu {
+            tags.push(("mtu", mtu.to_string()));
+        }
+        if !self.endpoints.is_empty() {
+            tags.push(("eps", list(&self.endpoints)));
+        }
 
-        tags.into_iter()
-            .chain(settled)
-            .chain(boot_id)
-            .chain(mtu)
-            .chain(endpoints)
-            .map(|(key, value)| (key.to_owned(), value))
-            .collect()
+        tags.into_iter().map(|(key, value)| (key.to_owned(), value)).collect()
     }
 
     /// Adds the tag [`FIRST_TAG`], if it fits into Serf's size limit.
@@ -273,8 +276,8 @@ fn endpoints(text: &str) -> Option<Vec<SocketAddr>> {
     if text.len() > MAX_ENDPOINTS * 48 {
         return None;
     }
-    let all: Option<Vec<SocketAddr>> = text.split(',').map(|one| one.parse().ok()).collect();
-    all.filter(|all| all.len() <= MAX_ENDPOINTS && all.iter().all(is_plain))
+    let all: Vec<SocketAddr> = text.split(',').map(|one| one.parse().ok()).collect::<Option<_>>()?;
+    if all.len() <= MAX_ENDPOINTS && all.iter().all(is_plain) { Some(all) } else { None }
 }
 
 /// Whether the endpoint has a port, and neither a scope nor a flow label.

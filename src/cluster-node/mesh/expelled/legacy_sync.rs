@@ -30,13 +30,15 @@ impl Expelled {
 #[cfg(test)]
 mod tests {
     use super::Expelled;
-    use crate::expelled::tests::one;
+    use crate::expelled::tests::expulsion;
 
     #[test]
     fn nodes_compare_their_lists_until_both_refuse_the_same_identities() {
         let of = |seeds: &[u16]| {
             let mut all = Expelled::default();
-            seeds.iter().for_each(|seed| assert!(all.add(one(*seed))));
+            for seed in seeds {
+                assert!(all.add(expulsion(*seed)));
+            }
             all
         };
 
@@ -50,7 +52,7 @@ mod tests {
         for _ in 0..3 {
             for is_turn_of_many in [false, true] {
                 let (asking, other) = if is_turn_of_many { (&mut many, &few) } else { (&mut few, &many) };
-                if !asking.should_fetch(&other.digest().expect("a mark")) {
+                if !asking.should_fetch(&other.digest().expect("a digest")) {
                     continue;
                 }
                 let mut last = String::new();

@@ -70,8 +70,11 @@ impl Expelled {
         let mut wrong = None;
         for (line, number) in text.lines().zip(1..).filter(|(line, _)| !line.trim().is_empty()) {
             match line.parse() {
-                Ok(one) => drop(all.add(one)),
-                Err(cause) => wrong = wrong.or_else(|| Some(format!("line {number}: {cause}"))),
+                Ok(expulsion) => {
+                    all.add(expulsion);
+                }
+                Err(cause) if wrong.is_none() => wrong = Some(format!("line {number}: {cause}")),
+                Err(_) => {}
             }
         }
         (all, wrong)
@@ -132,12 +135,16 @@ impl Expelled {
     /// The digest of this set: the number of identities, and a prefix of the hash of their ids. Two nodes compare their
     /// digests to see whether they refuse the same identities. `None` if the set is empty.
     pub fn digest(&self) -> Option<String> {
+        if self.is_empty() {
+            return None;
+        }
+
         let mut ids: Vec<&str> = self.0.iter().map(|one| one.node_id.as_str()).collect();
         ids.sort_unstable();
         let hash = Sha256::digest(ids.join(" "));
         // The first 24 bits of the hash.
         let part = hash.first_chunk().map_or(0, |part| u32::from_be_bytes(*part) >> 8);
-        (!ids.is_empty()).then(|| format!("{:03x}{part:06x}", ids.len()))
+        Some(format!("{:03x}{part:06x}", ids.len()))
     }
 }
 
@@ -147,7 +154,7 @@ mod tests {
     use crate::Identity;
 
     /// The expulsion of the node with the identity that follows from `seed`.
-    pub(super) fn one(seed: u16) -> Expulsion {
+    pub(super) fn expulsion(seed: u16) -> Expulsion {
         let [high, low] = seed.to_be_bytes();
         let mut bytes = [high; 32];
         bytes[0] = low;
@@ -159,13 +166,13 @@ mod tests {
 
     #[test]
     fn the_file_is_read_as_it_is_written_and_a_bad_line_hides_no_other() {
-        let lines: String = [3, 4].map(|seed| format!("{}\n", one(seed))).concat();
+        let lines: String = [3, 4].map(|seed| format!("{}\n", expulsion(seed))).concat();
         let (all, wrong) = Expelled::parse(&lines);
-        assert_eq!(all.of(&one(3).node_id), Some(&one(3)));
-        assert_eq!(all.of(&one(4).node_id), Some(&one(4)));
+        assert_eq!(all.of(&expulsion(3).node_id), Some(&expulsion(3)));
+        assert_eq!(all.of(&expulsion(4).node_id), Some(&expulsion(4)));
         assert_eq!(wrong, None);
         // Line ends of Windows, and a field of a later version.
-        let (same, wrong) = Expelled::parse(&format!("\n{} more of it\r\nnode9\n{}", one(3), one(4)));
+        let (same, wrong) = Expelled::parse(&format!("\n{} more of it\r\nnode9\n{}", expulsion(3), expulsion(4)));
         assert_eq!(same, all);
         assert_eq!(wrong.as_deref(), Some("line 3: not a node id"));
     }
@@ -173,17 +180,17 @@ mod tests {
     #[test]
     fn an_identity_is_known_by_its_id_and_by_its_key() {
         let mut all = Expelled::default();
-        assert!(all.add(one(3)));
-        assert!(!all.add(one(3)));
-        assert!(all.has(&one(3).node_id, one(4).key));
-        assert!(all.has(&one(4).node_id, one(3).key));
-        assert!(!all.has(&one(4).node_id, one(4).key));
+        assert!(all.add(expulsion(3)));
+        assert!(!all.add(expulsion(3)));
+        assert!(all.has(&expulsion(3).node_id, expulsion(4).key));
+        assert!(all.has(&expulsion(4).node_id, expulsion(3).key));
+        assert!(!all.has(&expulsion(4).node_id, expulsion(4).key));
     }
 
     #[test]
     fn the_list_is_limited_and_drops_unneeded_entries_first() {
         let mut all = Expelled::default();
-        let other = one(0);
+        let other = expulsion(0);
         for at in 0..MAX_ENTRIES {
             // A distinct id for each entry: the two low bytes of `at`, repeated.
             let id = crate::NodeId::of(&std::array::from_fn(|byte| (at >> (8 * (byte % 2))) as u8));

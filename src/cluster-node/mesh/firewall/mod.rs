@@ -106,8 +106,9 @@ pub fn arp_chain(policy: &Policy, host: &Host) -> Chain {
 /// NodePort on the address of that interface passes, and a packet to the address of a service is dropped.
 fn address_rules(host: &Host, inner: &[Interface]) -> Vec<Rule> {
     let ula = Network { address: ula::network(host.mesh).into(), length: ula::PREFIX_LENGTH };
-    let closed_networks: Vec<Network> =
-        [&host.mesh].into_iter().chain(&host.ranges).map(|subnet| (*subnet).into()).collect();
+    let mut closed_networks = vec![Network::from(host.mesh)];
+    closed_networks.extend(host.ranges.iter().copied().map(Network::from));
+
     let mut rules = vec![rule([Match::Source(ula)], Verdict::Drop), rule([Match::Destination(ula)], Verdict::Drop)];
     // A LAN may overlap these networks. Packets of its hosts pass the reverse-path check; those with the spoofed
     // address of a member or a pod do not.
@@ -184,7 +185,9 @@ fn inner_interfaces(policy: &Policy, host: &Host) -> Vec<Interface> {
         HostNetwork::Address(..) | HostNetwork::Route(..) => None,
     });
     let mut inner = vec![Interface::Named(host.interface.clone())];
-    inner.extend(fixed.into_iter().map(Interface::pattern).chain(bridges).chain(policy.trust.iter().cloned()));
+    inner.extend(fixed.into_iter().map(Interface::pattern));
+    inner.extend(bridges);
+    inner.extend_from_slice(&policy.trust);
     inner
 }
 
@@ -206,8 +209,13 @@ fn accept_from(interfaces: &[Interface]) -> Vec<Rule> {
 
 /// One rule for each protocol of each range in `all`. `port` makes the condition: on the port after DNAT, or before it.
 fn accept_ports(all: &[Ports], port: fn(std::ops::RangeInclusive<u16>) -> Match) -> Vec<Rule> {
-    let pairs = all.iter().flat_map(|ports| ports.protocols().into_iter().map(|one| (one, ports.range.clone())));
-    pairs.map(|(protocol, range)| rule([Match::Protocol(protocol), port(range)], Verdict::Accept)).collect()
+    let mut rules = Vec::new();
+    for ports in all {
+        for protocol in ports.protocols() {
+            rules.push(rule([Match::Protocol(protocol), port(ports.range.clone())], Verdict::Accept));
+        }
+    }
+    rules
 }
 
 fn rule<const N: usize>(matches: [Match; N], verdict: Verdict) -> Rule {

@@ -53,7 +53,10 @@ impl Ports {
     }
 
     pub fn protocols(&self) -> Vec<Protocol> {
-        self.protocol.map_or_else(|| vec![Protocol::Tcp, Protocol::Udp], |protocol| vec![protocol])
+        match self.protocol {
+            Some(protocol) => vec![protocol],
+            None => vec![Protocol::Tcp, Protocol::Udp],
+        }
     }
 
     pub fn includes(&self, port: u16, protocol: Protocol) -> bool {
@@ -110,15 +113,23 @@ impl FromStr for Ports {
 
         let protocol_named = |word: &str| Protocol::ALL.into_iter().find(|protocol| protocol.word() == word);
         // Both `udp/53` and `53/udp` are accepted. An unknown protocol is reported last, after errors in the numbers.
-        let (numbers, protocol) = match text.split_once('/') {
-            None => (text.as_str(), Ok(None)),
-            Some((word, numbers)) if protocol_named(word).is_some() => (numbers, Ok(protocol_named(word))),
-            Some((numbers, word)) => (numbers, protocol_named(word).map(Some).ok_or(NotPorts::Protocol)),
+        let (numbers, word) = match text.split_once('/') {
+            None => (text.as_str(), None),
+            Some((word, numbers)) if protocol_named(word).is_some() => (numbers, Some(word)),
+            Some((numbers, word)) => (numbers, Some(word)),
         };
 
         let (first, last) = numbers.split_once('-').unwrap_or((numbers, numbers));
         let range = port(first)?..=port(last)?;
-        if range.is_empty() { Err(NotPorts::Order) } else { Ok(Ports { range, protocol: protocol? }) }
+        if range.is_empty() {
+            return Err(NotPorts::Order);
+        }
+
+        let protocol = match word {
+            Some(word) => Some(protocol_named(word).ok_or(NotPorts::Protocol)?),
+            None => None,
+        };
+        Ok(Ports { range, protocol })
     }
 }
 
@@ -126,7 +137,10 @@ fn port(text: &str) -> Result<u16, NotPorts> {
     if text.is_empty() || !text.bytes().all(|byte| byte.is_ascii_digit()) {
         return Err(NotPorts::Form);
     }
-    text.parse().ok().filter(|port| *port != 0).ok_or(NotPorts::Number)
+    match text.parse::<u16>() {
+        Ok(0) | Err(_) => Err(NotPorts::Number),
+        Ok(port) => Ok(port),
+    }
 }
 
 impl Display for Ports {
