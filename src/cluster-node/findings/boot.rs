@@ -86,6 +86,9 @@ impl Crash {
         // If the clock was set since this boot, the stored time is wrong, and is computed again.
         let began = now - boot.age;
         let at = if self.next_boot == boot.id && began.abs_diff(self.at) > MAX_DRIFT { began } else { self.at };
+        if now.abs_diff(at) > LISTED_TIME {
+            return None;
+        }
 
         let (cause, remedy) = match self.kernel_lines.as_slice() {
             [] => ("it crashed, was killed or lost power".to_owned(), "check its power, memory and cooling"),
@@ -93,7 +96,7 @@ impl Crash {
         };
         let text = format!("this node booted at {} without a shutdown: {cause}", date(at));
         let remedy = format!("if that happens again, {remedy}");
-        (now.abs_diff(at) <= LISTED_TIME).then(|| Finding::event(Kind::Crash, &self.next_boot, text, remedy))
+        Some(Finding::event(Kind::Crash, &self.next_boot, text, remedy))
     }
 }
 

@@ -132,9 +132,8 @@ impl From<Json> for Findings {
         }
 
         let errors = trouble.iter().map(|message| legacy_key::finding(Severity::Error, Kind::Mesh, message));
-        errors
-            .chain(warnings.iter().map(|message| legacy_key::finding(Severity::Warning, Kind::Mesh, message)))
-            .collect()
+        let warnings = warnings.iter().map(|message| legacy_key::finding(Severity::Warning, Kind::Mesh, message));
+        errors.chain(warnings).collect()
     }
 }
 

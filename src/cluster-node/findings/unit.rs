@@ -53,7 +53,9 @@ impl FailedJobs {
     pub fn update(&mut self, units: &[UnitStatus]) {
         let mut failures = BTreeMap::new();
         for unit in units.iter().filter(|unit| unit.schedule.is_some()) {
-            if let Some(why) = failed_run(unit).map(|end| &end.why).or_else(|| self.earlier_failure(unit)) {
+            if let Some(end) = failed_run(unit) {
+                failures.insert(unit.name.clone(), end.why.clone());
+            } else if let Some(why) = self.earlier_failure(unit) {
                 failures.insert(unit.name.clone(), why.clone());
             }
         }
@@ -85,13 +87,13 @@ fn repeated_failure(unit: &UnitStatus, now: UnixTime) -> Option<&HistoryEntry> {
     let (before, from_failure) = unit.history.split_at(last_backoff);
     let (failure, after) = from_failure.split_first()?;
     let run = before.rsplit(|entry| entry.state == Backoff).next()?;
-    let starts = |entries: &[HistoryEntry]| entries.iter().filter(|entry| entry.state == Starting).count();
+    let count_starts = |entries: &[HistoryEntry]| entries.iter().filter(|entry| entry.state == Starting).count();
 
     // The history is short, and may have lost the previous failure, so PID 1's count of restarts shows whether there
     // was one. Two starts without a failure between them mean that a user has requested one of them.
-    let is_repeated = starts(run) <= 1 && unit.restarts as usize > starts(after);
+    let is_repeated = count_starts(run) <= 1 && unit.restarts as usize > count_starts(after);
     let is_retried =
-        starts(after) <= 1 && after.iter().all(|it| matches!(it.state, Waiting | Starting | Up | Stopping));
+        count_starts(after) <= 1 && after.iter().all(|it| matches!(it.state, Waiting | Starting | Up | Stopping));
 
     let at = |entry: &HistoryEntry| UnixTime::from_millis(entry.at);
     let last_run = run.iter().rfind(|entry| entry.state == Up).map_or(Duration::ZERO, |up| at(failure).since(at(up)));
@@ -99,7 +101,8 @@ fn repeated_failure(unit: &UnitStatus, now: UnixTime) -> Option<&HistoryEntry> {
 
     // A worker may exit on purpose after some requests, so that it is started again.
     let is_intended = unit.last_exit == Some(ExitReason::Code(0)) && last_run >= MIN_RUN && !has_stop(run);
-    let is_recent = last_run <= MAX_RUN && uptime < MIN_RUN.max(last_run.saturating_mul(2));
+    let recovery_time = last_run.saturating_mul(2).max(MIN_RUN);
+    let is_recent = last_run <= MAX_RUN && uptime < recovery_time;
 
     let keeps_failing = is_repeated && is_retried && is_recent;
     if keeps_failing && !is_intended { Some(failure) } else { None }
