@@ -72,8 +72,10 @@ impl AuthKey {
         gossip_key: Zeroizing<Vec<u8>>,
         token: Option<Token>,
     ) -> AuthKey {
-        let matching = configured.filter(|key| key.gossip_key() == gossip_key && key.token() == token);
-        matching.unwrap_or(AuthKey::Join { gossip_key, token })
+        match configured {
+            Some(key) if key.gossip_key() == gossip_key && key.token() == token => key,
+            _ => AuthKey::Join { gossip_key, token },
+        }
     }
 
     /// The initial gossip key.
@@ -138,7 +140,12 @@ fn decode(body: &str) -> Option<AuthKey> {
         return None;
     }
     let (gossip_key, token) = rest.split_at_checked(usize::from(*length))?;
-    let token = if token.is_empty() { None } else { Some(Token::parse(std::str::from_utf8(token).ok()?).ok()?) };
+    let token = if token.is_empty() {
+        None
+    } else {
+        let text = std::str::from_utf8(token).ok()?;
+        Some(Token::parse(text).ok()?)
+    };
     Some(AuthKey::Join { gossip_key: Zeroizing::new(gossip_key.to_vec()), token })
 }
 

@@ -70,9 +70,11 @@ pub enum Destination {
 impl Destination {
     /// The repository of a node, in restic's syntax. Each node has its own, so that nodes never compete for a lock.
     pub fn repository(&self, node: &str) -> String {
-        let (Destination::Http(start) | Destination::Sftp { location: start, .. } | Destination::Directory(start)) =
-            self;
-        format!("{start}/{node}")
+        let location = match self {
+            Destination::Http(location) | Destination::Sftp { location, .. } => location,
+            Destination::Directory(path) => path,
+        };
+        format!("{location}/{node}")
     }
 
     /// The password in its URL, as it is written.
@@ -102,9 +104,7 @@ impl Destination {
                 Ok(Destination::Http(text.to_owned()))
             }
             Some(("rest", _)) => Err(invalid("not the URL of a REST server", "rest:https://HOST:8000")),
-            Some(("s3", url)) if url.rsplit("//").next().is_some_and(|rest| rest.contains('/')) => {
-                Ok(Destination::Http(text.to_owned()))
-            }
+            Some(("s3", url)) if has_bucket(url) => Ok(Destination::Http(text.to_owned())),
             Some(("s3", _)) => Err(invalid("it lacks the server or the bucket", "s3:https://HOST/BUCKET")),
             Some(("sftp", rest)) => Destination::sftp(text, rest).ok_or_else(|| {
                 invalid("not an address for SFTP", "sftp:USER@HOST:/PATH or sftp://USER@HOST:PORT//PATH")
@@ -135,6 +135,12 @@ impl Destination {
         let port = number(port).filter(|port| *port > 0)?;
         Some(Destination::Sftp { location: location.to_owned(), login: login.to_owned(), port })
     }
+}
+
+/// Whether a path follows the server in `[SCHEME://]SERVER/BUCKET`.
+fn has_bucket(url: &str) -> bool {
+    let without_scheme = url.rsplit("//").next().unwrap_or_default();
+    without_scheme.contains('/')
 }
 
 /// Whether `name` can be a user or a host, and cannot be taken for an option.
@@ -185,7 +191,7 @@ fn is_set(section: &Map<String, Value>, key: &str) -> bool {
     section.get(key).is_some_and(|value| !value.is_null() && value != "")
 }
 
-/// A section, with the mistakes of the keys that it has.
+/// Parses the keys of the section, and collects their mistakes.
 struct Parser<'a> {
     section: &'a Map<String, Value>,
     mistakes: Vec<(&'static str, Invalid)>,

@@ -29,7 +29,7 @@ pub const KEYS: [&str; 10] = [
 const UNTRIED_KEYS: [&str; 4] = ["alerts", "upgrade", "backup", crate::time_zone::KEY];
 /// The start of the comment in cluster.yaml that lists the digests of all moved values. It is a comment because an
 /// older version would refuse a new key.
-const TAKEN: &str = "# This file replaces the values of node.yaml that have these digests:";
+const DIGESTS_COMMENT: &str = "# This file replaces the values of node.yaml that have these digests:";
 const DIGEST_CHARS: usize = 8;
 
 /// Where node.yaml stores a key.
@@ -39,8 +39,18 @@ fn stored_key(key: &str) -> String {
 
 /// The values of [`KEYS`] that the owner has chosen in a node.yaml.
 fn chosen(own: &[u8]) -> BTreeMap<&'static str, Value> {
-    let file = inherited::chosen(stored_form(own).as_deref().map_or(own, Vec::as_slice));
-    KEYS.into_iter().filter_map(|key| Some((key, get(&file, &stored_key(key))?.clone()))).collect()
+    let file = match stored_form(own) {
+        Some(stored) => inherited::chosen(&stored),
+        None => inherited::chosen(own),
+    };
+
+    let mut values = BTreeMap::new();
+    for key in KEYS {
+        if let Some(value) = get(&file, &stored_key(key)) {
+            values.insert(key, value.clone());
+        }
+    }
+    values
 }
 
 fn digest(key: &str, value: &Value) -> String {
@@ -61,29 +71,36 @@ pub fn added(shared: &[u8], own: &[u8], others: &[BTreeSet<String>]) -> Vec<u8> 
     common.retain(|key, value| others.iter().all(|other| other.contains(&digest(key, value))));
 
     let listed: String = common.iter().map(|(key, value)| format!(" {}", digest(key, value))).collect();
-    let comment = if listed.is_empty() { String::new() } else { format!("{TAKEN}{listed}\n") };
+    let comment = if listed.is_empty() { String::new() } else { format!("{DIGESTS_COMMENT}{listed}\n") };
 
     let edited = tree::edit(shared, |file| {
         for (key, value) in common {
             set(file, key, value);
         }
     });
-    edited.map_or_else(|_| shared.to_vec(), |edited| [comment.into_bytes(), edited].concat())
+    match edited {
+        Ok(edited) => [comment.into_bytes(), edited].concat(),
+        Err(_) => shared.to_vec(),
+    }
 }
 
 /// The digests in the comment of a cluster.yaml.
-fn taken_digests(shared: &[u8]) -> String {
-    String::from_utf8_lossy(shared).lines().find_map(|line| line.strip_prefix(TAKEN)).unwrap_or_default().to_owned()
+fn moved_digests(shared: &[u8]) -> String {
+    String::from_utf8_lossy(shared)
+        .lines()
+        .find_map(|line| line.strip_prefix(DIGESTS_COMMENT))
+        .unwrap_or_default()
+        .to_owned()
 }
 
 /// Finds a key that the first cluster.yaml takes over from the node.yaml `own` and changes at the same time, although a
 /// change of it needs a trial. node.yaml would override the new value for good, so the trial would test nothing.
 pub fn changed_too_early(own: &[u8], shared: &[u8]) -> Option<&'static str> {
-    let taken = taken_digests(shared);
+    let moved = moved_digests(shared);
     let shared = tree::parse(shared).ok()?.as_object()?.clone();
 
     for (key, value) in chosen(own) {
-        let is_moved = taken.contains(&digest(key, &value));
+        let is_moved = moved.contains(&digest(key, &value));
         let needs_trial = !UNTRIED_KEYS.contains(&key);
         if is_moved && needs_trial && get(&shared, key).is_some_and(|new| differs(&value, new)) {
             return Some(key);
@@ -103,14 +120,14 @@ fn differs(own: &Value, shared: &Value) -> bool {
 /// Returns the node.yaml `own` without the values that the cluster.yaml `shared` makes redundant: those that it has
 /// too, and those that it has taken over and changed. `None` if there are no such values.
 pub fn without(own: &[u8], shared: &[u8]) -> Option<Vec<u8>> {
-    let taken = taken_digests(shared);
+    let moved = moved_digests(shared);
     let shared = tree::parse(shared).ok()?.as_object()?.clone();
 
     let mut repeated = Vec::new();
     for (key, value) in chosen(own) {
         match (&value, get(&shared, key)) {
             // A value that has moved and needs no trial is removed even if `shared` has changed it.
-            (_, Some(_)) if UNTRIED_KEYS.contains(&key) && taken.contains(&digest(key, &value)) => {
+            (_, Some(_)) if UNTRIED_KEYS.contains(&key) && moved.contains(&digest(key, &value)) => {
                 repeated.push(stored_key(key))
             }
             // Sections are compared key by key, except `k3s_binary`: its checksum fits only its source.
@@ -126,7 +143,9 @@ pub fn without(own: &[u8], shared: &[u8]) -> Option<Vec<u8>> {
         return None;
     }
 
-    let edited = tree::edit(stored_form(own).as_deref().map_or(own, Vec::as_slice), |file| {
+    let stored = stored_form(own);
+    let content = stored.as_deref().map_or(own, Vec::as_slice);
+    let edited = tree::edit(content, |file| {
         for key in &repeated {
             remove(file, key);
         }

@@ -177,8 +177,10 @@ pub(super) fn decode(bytes: &[u8]) -> (Zeroizing<String>, bool) {
         (Encoding::Utf8, length) => length,
         _ => 0,
     };
-    let lossy = Zeroizing::new(String::from_utf8_lossy(bytes.get(bom_length..).unwrap_or_default()).into_owned());
-    (Zeroizing::new(text::decode(lossy.as_bytes()).map(Cow::into_owned).unwrap_or_default()), true)
+    let without_bom = bytes.get(bom_length..).unwrap_or_default();
+    let lossy = Zeroizing::new(String::from_utf8_lossy(without_bom).into_owned());
+    let decoded = text::decode(lossy.as_bytes()).map(Cow::into_owned).unwrap_or_default();
+    (Zeroizing::new(decoded), true)
 }
 
 pub(super) fn has_content(line: &str) -> bool {
@@ -218,15 +220,18 @@ pub(super) fn section_of(line: &str) -> Option<&'static str> {
 /// The mistake for an error of the YAML parser in the lines from `first` to `last`.
 fn syntax_mistake(text: &str, key: &str, error: &Error, first: usize, last: usize) -> Mistake {
     let error = error.without_snippet();
-    let line = error.location().map_or(first, |location| location.line() as usize).max(first).min(last);
+    let reported_line = error.location().map_or(first, |location| location.line() as usize);
+    let line = reported_line.max(first).min(last);
     let written = text.lines().nth(line.saturating_sub(1)).unwrap_or_default();
 
     // The parser reports a tab at the line before it, because the value there might continue. So the next line with
     // content is checked too.
-    let lines = (1..=last).zip(text.lines()).skip(line.saturating_sub(1)).filter(|(_, line)| has_content(line));
-    if let Some((line, _)) = lines.take(2).find(|(_, line)| line.trim_start_matches(' ').starts_with('\t')) {
-        let invalid = Invalid::new("the line is indented with a tab", "write spaces in its place");
-        return Mistake::new(Some(line), key, invalid);
+    let from_reported_line = (1..=last).zip(text.lines()).skip(line.saturating_sub(1));
+    for (number, content) in from_reported_line.filter(|(_, content)| has_content(content)).take(2) {
+        if content.trim_start_matches(' ').starts_with('\t') {
+            let invalid = Invalid::new("the line is indented with a tab", "write spaces in its place");
+            return Mistake::new(Some(number), key, invalid);
+        }
     }
 
     let invalid = match error {
@@ -290,8 +295,11 @@ fn located(raw: Spanned<Raw>, source: &str) -> Node {
         Raw::Text(text) => Kind::Scalar(text, None),
         Raw::Typed(value) => {
             let span = raw.defined.span();
-            let range = span.byte_offset().zip(span.byte_len()).map(|(at, length)| at as usize..(at + length) as usize);
-            let written = range.and_then(|range| source.get(range)).map_or_else(|| value.to_string(), str::to_owned);
+            let spelling = match (span.byte_offset(), span.byte_len()) {
+                (Some(start), Some(length)) => source.get(start as usize..(start + length) as usize),
+                _ => None,
+            };
+            let written = spelling.map_or_else(|| value.to_string(), str::to_owned);
             // YAML reads `3e4567` as infinity. JSON has no infinity and yields null, so only the text is kept.
             let typed = if value.is_null() { None } else { Some(value) };
             Kind::Scalar(Zeroizing::new(written), typed)
@@ -353,11 +361,19 @@ impl<'de> Visitor<'de> for RawVisitor {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut all: A) -> Result<Raw, A::Error> {
-        std::iter::from_fn(|| all.next_element().transpose()).collect::<Result<_, _>>().map(Raw::List)
+        let mut items = Vec::new();
+        while let Some(item) = all.next_element()? {
+            items.push(item);
+        }
+        Ok(Raw::List(items))
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut all: A) -> Result<Raw, A::Error> {
-        std::iter::from_fn(|| all.next_entry().transpose()).collect::<Result<_, _>>().map(Raw::Map)
+        let mut entries = Vec::new();
+        while let Some(entry) = all.next_entry()? {
+            entries.push(entry);
+        }
+        Ok(Raw::Map(entries))
     }
 }
 

@@ -49,9 +49,10 @@ pub fn apply(config: &mut Config, read: impl Fn(&str) -> Option<String>) -> Resu
     let had_conflict = config.virtual_ip_conflict().is_some();
 
     for (variable, key) in VARIABLES {
-        let Some(value) = read(variable).map(|value| value.trim().to_owned()).filter(|value| !value.is_empty()) else {
+        let value = read(variable).unwrap_or_default().trim().to_owned();
+        if value.is_empty() {
             continue;
-        };
+        }
         let before = config.clone();
         match set(config, variable, key, &value) {
             Err(cause) => mistakes.push(format!("{variable}: {cause}")),
@@ -130,7 +131,10 @@ fn boolean(value: &str) -> Result<bool, Invalid> {
 }
 
 fn port(value: &str) -> Result<u16, Invalid> {
-    value.parse().ok().filter(|port| *port != 0).ok_or_else(|| format!("{value:?} is not a port (1 to 65535)").into())
+    match value.parse::<u16>() {
+        Ok(0) | Err(_) => Err(format!("{value:?} is not a port (1 to 65535)").into()),
+        Ok(port) => Ok(port),
+    }
 }
 
 #[cfg(test)]

@@ -111,7 +111,10 @@ fn list<T, E: std::fmt::Display>(
         };
 
         for entry in entries {
-            valid.extend(reader.check(&item, parse(&entry).map_err(|cause| format!("{entry} {cause}").into())));
+            match parse(&entry) {
+                Ok(parsed) => valid.push(parsed),
+                Err(cause) => reader.report(&item, format!("{entry} {cause}")),
+            }
         }
     }
 

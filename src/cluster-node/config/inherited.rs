@@ -90,7 +90,9 @@ pub fn invited(content: &[u8], former: &[u8], version: Option<&str>) -> base::Re
                 marks.insert(key, Source::Invitation.mark(&value));
             }
         }
-        marks.extend(version.map(|version| (VERSION.to_owned(), version.into())));
+        if let Some(version) = version {
+            marks.insert(VERSION.to_owned(), version.into());
+        }
         set_marks(file, marks);
     })
 }
@@ -148,7 +150,7 @@ pub fn set_stand_in(file: &mut Sections, key: &str, value: &Value) {
 }
 
 /// Removes the stand-ins that the owner has not changed.
-pub(crate) fn end_stand_ins(file: &mut Sections) {
+pub(crate) fn remove_stand_ins(file: &mut Sections) {
     for (key, mark) in get(file, KEY).and_then(Value::as_object).cloned().unwrap_or_default() {
         if get(file, &key).is_some_and(|value| Source::Backup.mark(value) == mark) {
             remove(file, &key);
@@ -166,13 +168,18 @@ pub fn forget_versions(file: &mut Sections) {
 
 /// Gives a node.yaml the firewall, the settings of k3s, the virtual IP and the time server of `shared`, unless the owner
 /// has chosen others.
-pub(crate) fn follow(file: &mut Sections, shared: &Sections) {
+pub(crate) fn adopt_shared_values(file: &mut Sections, shared: &Sections) {
     let mut offered = settings(shared);
-    offered.extend(get(shared, crate::virtual_ip::KEY).map(|address| (VIRTUAL_IP.to_owned(), address.clone())));
+    if let Some(address) = get(shared, crate::virtual_ip::KEY) {
+        offered.insert(VIRTUAL_IP.to_owned(), address.clone());
+    }
 
-    let mut marks = Map::new();
     let had_list = !lacks_list_of_ports(file);
-    marks.extend(mark_of(file, KEYS_ORIGIN).map(|origin| (KEYS_ORIGIN.to_owned(), origin.clone())));
+    let mut marks = Map::new();
+    if let Some(origin) = mark_of(file, KEYS_ORIGIN) {
+        marks.insert(KEYS_ORIGIN.to_owned(), origin.clone());
+    }
+
     // Remove the inherited values that `shared` replaces or no longer has, and renew the marks of those that stay.
     for (key, value) in settings(file) {
         let is_offered = overlaps(&offered, &key);

@@ -67,7 +67,8 @@ impl Source {
             return Err(Invalid::new("neither a URL nor a path of this machine", remedy));
         }
         if is_url(text) {
-            return Url::parse(text).map(|_| Source::Url(text.to_owned())).map_err(Invalid::from);
+            Url::parse(text)?;
+            return Ok(Source::Url(text.to_owned()));
         }
         if text.starts_with('/') {
             return Ok(Source::File(text.to_owned()));
@@ -107,7 +108,7 @@ pub enum K3sBinary {
     Unnamed,
     /// One binary for every machine.
     Any(Binary),
-    /// The valid binaries by architecture; none if the only one has a mistake.
+    /// The valid binaries by architecture; empty if the one binary for every machine has a mistake.
     PerArchitecture(Vec<(&'static str, Binary)>),
 }
 
@@ -118,7 +119,10 @@ impl K3sBinary {
         }
         reader.know(&ARCHITECTURES);
         if field.entries().iter().any(|entry| FIELDS.contains(&entry.key.as_str())) {
-            return read_binary(reader, field).map_or(K3sBinary::PerArchitecture(Vec::new()), K3sBinary::Any);
+            return match read_binary(reader, field) {
+                Some(binary) => K3sBinary::Any(binary),
+                None => K3sBinary::PerArchitecture(Vec::new()),
+            };
         }
         if field.scalar().is_some() {
             reader.report(field, Invalid::new("not keys with values", "write source and sha256 below it"));

@@ -36,16 +36,16 @@ impl Login {
             for (offset, line) in reader.text(&item).unwrap_or_default().lines().map(str::trim).enumerate() {
                 if !line.is_empty() && !line.starts_with('#') {
                     let field = Field { line: first.map(|first| first + offset), ..item.clone() };
-                    let valid = reader.check(&field, public_key(line));
-                    keys.extend(valid.iter().flat_map(|line| split_keys(line)));
+                    if let Some(normalized) = reader.check(&field, public_key(line)) {
+                        keys.extend(split_keys(&normalized));
+                    }
                 }
             }
         }
 
         let password_hash = reader.unless_empty(&fields.get("password_hash"), |text| {
-            check_password_hash(text)
-                .map(|()| Zeroizing::new(text.to_owned()))
-                .map_err(|cause| Invalid::new(cause, HASH_ADVICE))
+            check_password_hash(text).map_err(|cause| Invalid::new(cause, HASH_ADVICE))?;
+            Ok(Zeroizing::new(text.to_owned()))
         });
 
         if has_unknown_key { Login::default() } else { Login { keys, password_hash } }
@@ -150,8 +150,9 @@ fn check_password_hash(text: &str) -> Result<(), &'static str> {
     let (kind, salt, hash) = match parts.as_slice() {
         ["", kind, salt, hash] => (*kind, *salt, *hash),
         ["", kind, rounds, salt, hash] if rounds.starts_with("rounds=") => {
-            let digits = rounds.strip_prefix("rounds=").filter(|digits| !digits.starts_with('0'));
-            if !digits.and_then(text::number).is_some_and(|count| ROUNDS.contains(&count)) {
+            let digits = rounds.strip_prefix("rounds=").unwrap_or_default();
+            let is_in_range = text::number::<u32>(digits).is_some_and(|count| ROUNDS.contains(&count));
+            if digits.starts_with('0') || !is_in_range {
                 return Err("rounds= is not a number from 1000 to 999999999");
             }
             (*kind, *salt, *hash)
@@ -327,7 +328,9 @@ mod tests {
         }
 
         let options = ["restrict", "command=\"a b\",pty", "from='10.0.0.1'", "command=backup", "@revoked"];
-        for more in options.map(|option| format!("{option} {KEY}")).iter().map(String::as_str).chain([&KEY[..60]]) {
+        let mut unusable = options.map(|option| format!("{option} {KEY}")).to_vec();
+        unusable.push(KEY[..60].to_owned());
+        for more in &unusable {
             assert_eq!(file(more).login.keys.len(), 1, "{more}");
             assert_eq!(file(more).warnings.len(), 1, "{more}");
         }

@@ -125,7 +125,11 @@ impl Settings {
         let is_dhcp_or_none = link.addresses.is_empty() && keys.get("address").node.is_some();
         if is_address_valid && !is_dhcp_or_none {
             // Each gateway is stored at once, because the next one is checked against it.
-            reader.list(&keys.get("gateway"), |text| gateway(text, &link).map(|found| link.gateways.push(found)));
+            reader.list(&keys.get("gateway"), |text| {
+                let address = gateway(text, &link)?;
+                link.gateways.push(address);
+                Ok(())
+            });
         }
 
         for server in reader.list(&keys.get("dns"), value::ip) {
@@ -135,12 +139,7 @@ impl Settings {
         }
 
         link.vlan = reader.number(&keys.get("vlan"), |id| value::within(id, 1..=4094));
-        link.mtu = reader.number(&keys.get("mtu"), |mtu| match value::within(mtu, 576..=65535)? {
-            ..MIN_IPV6_MTU if link.addresses.iter().any(|(own, _)| own.is_ipv6()) => {
-                Err(format!("{mtu} is less than {MIN_IPV6_MTU}, which an IPv6 address needs").into())
-            }
-            mtu => Ok(mtu),
-        });
+        link.mtu = reader.number(&keys.get("mtu"), |mtu| link_mtu(mtu, &link));
 
         // A named interface without an address uses DHCP, and is listed too. Otherwise it could get the static address
         // that is meant for the NIC with carrier.
@@ -150,7 +149,16 @@ impl Settings {
     }
 }
 
-fn route(reader: &mut Reader, item: &Field, of: &LinkSettings) -> Option<Route> {
+fn link_mtu(number: u64, link: &LinkSettings) -> Result<u32, Invalid> {
+    let mtu: u32 = value::within(number, 576..=65535)?;
+    let has_ipv6 = link.addresses.iter().any(|(own, _)| own.is_ipv6());
+    if has_ipv6 && mtu < MIN_IPV6_MTU {
+        return Err(format!("{mtu} is less than {MIN_IPV6_MTU}, which an IPv6 address needs").into());
+    }
+    Ok(mtu)
+}
+
+fn route(reader: &mut Reader, item: &Field, link: &LinkSettings) -> Option<Route> {
     if item.child("to").node.is_none() {
         reader.report(item, Invalid::new("a route needs `to`", "write routes: [{to: 10.7.0.0/16, via: 10.0.0.1}]"));
         return None;
@@ -158,16 +166,16 @@ fn route(reader: &mut Reader, item: &Field, of: &LinkSettings) -> Option<Route> 
 
     let keys = reader.fields(item, &["to", "via"]);
     let to = reader.parsed(&keys.get("to"), |text| match destination(text)? {
-        to if of.routes.iter().any(|other| other.to == to) => Err(format!("{text} has a route already").into()),
+        to if link.routes.iter().any(|other| other.to == to) => Err(format!("{text} has a route already").into()),
         to => Ok(to),
     })?;
 
-    let via = reader.parsed(&keys.get("via"), |text| next_hop(text, to.0, of));
+    let via = reader.parsed(&keys.get("via"), |text| next_hop(text, to.0, link));
     Some(Route { to, via })
 }
 
 /// Parses `via` of a route to `destination`.
-fn next_hop(text: &str, destination: IpAddr, of: &LinkSettings) -> Result<IpAddr, Invalid> {
+fn next_hop(text: &str, destination: IpAddr, link: &LinkSettings) -> Result<IpAddr, Invalid> {
     let via = value::ip(text)?;
     if via.is_ipv4() != destination.is_ipv4() {
         return Err(format!("{via} and {destination} are not both IPv4 or both IPv6").into());
@@ -177,8 +185,8 @@ fn next_hop(text: &str, destination: IpAddr, of: &LinkSettings) -> Result<IpAddr
     }
 
     // The networks of DHCP and of router advertisements are not known here.
-    let is_static = of.addresses.iter().any(|(own, _)| own.is_ipv4() == via.is_ipv4());
-    if is_static { check_router(via, of) } else { Ok(via) }
+    let is_static = link.addresses.iter().any(|(own, _)| own.is_ipv4() == via.is_ipv4());
+    if is_static { check_router(via, link) } else { Ok(via) }
 }
 
 /// Parses the destination of a route: a network, or the address of one host. An IPv4 prefix may be a netmask.
@@ -256,24 +264,24 @@ fn address(text: &str) -> Result<Option<(IpAddr, u8)>, Invalid> {
 }
 
 /// Parses a gateway of an interface that has these addresses.
-fn gateway(text: &str, of: &LinkSettings) -> Result<IpAddr, Invalid> {
+fn gateway(text: &str, link: &LinkSettings) -> Result<IpAddr, Invalid> {
     let gateway = value::ip(text)?;
-    if of.addresses.is_empty() {
+    if link.addresses.is_empty() {
         return Err(Invalid::new("it needs an address beside it", "DHCP brings its own gateway"));
     }
-    if of.gateways.iter().any(|other| other.is_ipv4() == gateway.is_ipv4()) {
+    if link.gateways.iter().any(|other| other.is_ipv4() == gateway.is_ipv4()) {
         return Err(format!("{gateway} is a second one").into());
     }
-    check_router(gateway, of)
+    check_router(gateway, link)
 }
 
 /// Checks that an interface with static addresses can send to a router.
-fn check_router(router: IpAddr, of: &LinkSettings) -> Result<IpAddr, Invalid> {
-    if of.addresses.iter().any(|(own, _)| *own == router) {
+fn check_router(router: IpAddr, link: &LinkSettings) -> Result<IpAddr, Invalid> {
+    if link.addresses.iter().any(|(own, _)| *own == router) {
         return Err(format!("{router} is the address of this machine").into());
     }
-    match of.addresses.first() {
-        Some((own, prefix)) if !of.reaches(router) && !of.allows_onlink_gateway(router) => {
+    match link.addresses.first() {
+        Some((own, prefix)) if !link.reaches(router) && !link.allows_onlink_gateway(router) => {
             Err(format!("{router} is not in the network of {own}/{prefix}").into())
         }
         _ => Ok(router),

@@ -283,11 +283,12 @@ impl Config {
     /// The mistake of a virtual IP that another setting uses.
     pub(super) fn virtual_ip_conflict(&self) -> Option<Invalid> {
         let address = IpAddr::V4(self.roles.virtual_ip()?);
-        let endpoints = self.networking.endpoints.iter().map(SocketAddr::ip);
-        let mut own_addresses = endpoints.chain(self.discovery.advertised_address()).chain([self.discovery.bind_addr]);
+        let is_own_address = self.networking.endpoints.iter().any(|endpoint| endpoint.ip() == address)
+            || self.discovery.advertised_address() == Some(address)
+            || self.discovery.bind_addr == address;
         let cause = if self.networking.subnet.contains(address) {
             "is in the mesh"
-        } else if own_addresses.any(|own| own == address) {
+        } else if is_own_address {
             "is also configured as this node's own address"
         } else {
             return None;
@@ -458,16 +459,18 @@ impl Cluster {
 impl K3s {
     fn read(reader: &mut Reader, section: &Field) -> K3s {
         let keys = reader.fields(section, &["ignore", "token_file", "server", "agent"]);
-        let mut extra = |name| -> ExtraConfig {
-            reader.map(&keys.get(name)).iter().map(|entry| (entry.key.clone(), entry.value.to_value())).collect()
-        };
+
         K3s {
-            server: extra("server"),
-            agent: extra("agent"),
+            server: read_extra_config(reader, &keys.get("server")),
+            agent: read_extra_config(reader, &keys.get("agent")),
             ignore: reader.list(&keys.get("ignore"), |name| Ok(name.to_owned())),
             token_file: reader.text(&keys.get("token_file")).map(PathBuf::from),
         }
     }
+}
+
+fn read_extra_config(reader: &mut Reader, field: &Field) -> ExtraConfig {
+    reader.map(field).iter().map(|entry| (entry.key.clone(), entry.value.to_value())).collect()
 }
 
 fn as_text<S: Serializer>(subnet: &Subnet, to: S) -> Result<S::Ok, S::Error> {

@@ -15,7 +15,7 @@ use base::text;
 
 /// The keys of `network:` that people write below `networking:`.
 const LINK_KEYS: [&str; 7] = ["address", "gateway", "dns", "vlan", "ntp", "links", "routes"];
-/// The start of the cause of a key that its map cannot have.
+/// The message about an unknown key begins with this.
 pub(super) const UNKNOWN_KEY: &str = "unknown key";
 /// An unknown key that is longer than this is not shown in the message: it may be a secret whose key was lost.
 const MAX_QUOTED_KEY_BYTES: usize = 21;
@@ -108,7 +108,10 @@ impl Reader {
     /// wrong.
     pub fn ignoring_later_keys(&self, mistakes: Vec<Mistake>) -> Option<Reader> {
         let ignored = &self.unrecognised - &self.known;
-        (!ignored.is_empty()).then(|| Reader { ignored, ..Reader::new(mistakes) })
+        if ignored.is_empty() {
+            return None;
+        }
+        Some(Reader { ignored, ..Reader::new(mistakes) })
     }
 
     pub fn finish(mut self) -> Vec<Mistake> {
@@ -240,7 +243,11 @@ impl Reader {
                     continue;
                 }
             };
-            valid.extend(texts.iter().filter_map(|text| self.check(&item, parse(text))));
+            for text in &texts {
+                if let Some(parsed) = self.check(&item, parse(text)) {
+                    valid.push(parsed);
+                }
+            }
         }
         valid
     }

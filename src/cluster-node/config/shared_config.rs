@@ -63,7 +63,10 @@ impl Layer {
                 };
             }
         });
-        let file = edited.map_or_else(|_| self.file.clone(), |file| String::from_utf8_lossy(&file).into_owned());
+        let file = match edited {
+            Ok(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
+            Err(_) => self.file.clone(),
+        };
         Layer { file, ..*self }
     }
 
@@ -75,22 +78,16 @@ impl Layer {
     pub fn below(&self, own: &[u8]) -> Result<Vec<u8>, Vec<Mistake>> {
         let shared = tree::parse(self.file.as_bytes())?;
         let merged = tree::edit(own, |sections| {
-            inherited::end_stand_ins(sections);
+            inherited::remove_stand_ins(sections);
             if let Some(shared) = shared.as_object() {
                 remove_placeholders(sections, shared);
             }
 
             let mut file = Value::Object(std::mem::take(sections));
             for key in UNCOPIED_KEYS {
-                let Some(value) = shared.pointer(&pointer(key)).filter(|value| !value.is_null()) else { continue };
-                // node.yaml stores a key that older images refuse below `roles.capabilities`. The shared value is then
-                // merged at that place, so that the stored value still overrides it.
-                let stored = format!("roles.capabilities.{key}");
-                let own_value = |key: &str| file.pointer(&pointer(key)).filter(|value| !value.is_null());
-                let is_stored = own_value(&stored).is_some_and(|found| found.is_object() == value.is_object());
-                let path = if is_stored && own_value(key).is_none() { stored.as_str() } else { key };
-                let nested = path.rsplit('.').fold(value.clone(), |inner, name| json!({name: inner}));
-                fill(&mut file, &nested);
+                if let Some(value) = value_at(&shared, key) {
+                    merge_shared_value(&mut file, key, value);
+                }
             }
 
             *sections = file.as_object().cloned().unwrap_or_default();
@@ -110,7 +107,7 @@ impl Layer {
     pub fn mirrored(&self, own: &[u8]) -> Option<Vec<u8>> {
         let shared = tree::parse(self.file.as_bytes()).ok()?;
         let edited = tree::edit(own, |sections| {
-            inherited::end_stand_ins(sections);
+            inherited::remove_stand_ins(sections);
             self.copy_into(sections, own, &shared);
         });
         let copied = edited.ok()?;
@@ -118,8 +115,10 @@ impl Layer {
             return None;
         }
 
-        let [before, after] = [own, &copied].map(|content| NodeYaml::parse(content).mistakes);
-        let is_good = after.len() <= before.len() && !before.iter().chain(&after).any(Mistake::invalidates);
+        let mistakes_before = NodeYaml::parse(own).mistakes;
+        let mistakes_after = NodeYaml::parse(&copied).mistakes;
+        let is_either_invalid = mistakes_before.iter().chain(&mistakes_after).any(Mistake::invalidates);
+        let is_good = mistakes_after.len() <= mistakes_before.len() && !is_either_invalid;
         if is_good { Some(copied) } else { self.with_only_keys(own) }
     }
 
@@ -127,7 +126,7 @@ impl Layer {
     /// has the right keys is not touched, and so keeps its comments.
     fn copy_into(&self, sections: &mut Map<String, Value>, own: &[u8], shared: &Value) {
         if let Some(shared) = shared.as_object() {
-            inherited::follow(sections, shared);
+            inherited::adopt_shared_values(sections, shared);
         }
         if let Some(keys) = self.other_keys(own) {
             set_keys(sections, &keys);
@@ -222,8 +221,25 @@ fn remove_placeholders(sections: &mut Map<String, Value>, shared: &Map<String, V
     }
 }
 
-fn pointer(key: &str) -> String {
-    format!("/{}", key.replace('.', "/"))
+/// The value at a key with dots; `None` if it is null.
+fn value_at<'a>(file: &'a Value, key: &str) -> Option<&'a Value> {
+    let pointer = format!("/{}", key.replace('.', "/"));
+    file.pointer(&pointer).filter(|value| !value.is_null())
+}
+
+/// Adds to the node.yaml `own` what it lacks of the `shared` value of `key`.
+fn merge_shared_value(own: &mut Value, key: &str, shared: &Value) {
+    // A key that older images refuse is stored below `roles.capabilities`. The shared value is then merged at that
+    // place, so that the stored value still overrides it.
+    let stored_key = format!("roles.capabilities.{key}");
+    let is_stored = value_at(own, &stored_key).is_some_and(|stored| stored.is_object() == shared.is_object());
+    let path = if is_stored && value_at(own, key).is_none() { stored_key.as_str() } else { key };
+
+    let mut nested = shared.clone();
+    for name in path.rsplit('.') {
+        nested = json!({name: nested});
+    }
+    fill(own, &nested);
 }
 
 /// Adds to `own` what it lacks of `shared`. A list is one value.

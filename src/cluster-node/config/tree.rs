@@ -20,7 +20,12 @@ pub fn parse(bytes: &[u8]) -> Result<Value, Vec<Mistake>> {
 /// # Errors
 /// The syntax errors.
 pub fn parse_leniently(bytes: &[u8]) -> Result<Value, Vec<Mistake>> {
-    parse(bytes).or_else(|mistakes| lenient_tree(bytes).map(|root| as_written(&root, None)).ok_or(mistakes))
+    let mistakes = match parse(bytes) {
+        Ok(value) => return Ok(value),
+        Err(mistakes) => mistakes,
+    };
+    let root = lenient_tree(bytes).ok_or(mistakes)?;
+    Ok(as_written(&root, None))
 }
 
 /// Converts `node` to JSON, as [`parse`] describes. `section` is the top-level key above `node`.
@@ -28,16 +33,22 @@ fn as_written(node: &Node, section: Option<&str>) -> Value {
     match &node.kind {
         Kind::Null => Value::Null,
         Kind::Scalar(_, Some(Value::Bool(value))) if matches!(section, Some("firewall" | "k3s")) => (*value).into(),
-        Kind::Scalar(text, typed) => {
-            let is_plain = |value: &Value| serde_json::to_string(value).is_ok_and(|json| json == **text);
-            typed.clone().filter(is_plain).unwrap_or_else(|| text.as_str().into())
-        }
+        Kind::Scalar(text, Some(value)) if is_json_spelling(text, value) => value.clone(),
+        Kind::Scalar(text, _) => text.as_str().into(),
         Kind::List(items) => items.iter().map(|item| as_written(item, section)).collect(),
-        Kind::Map(entries) => entries
-            .iter()
-            .map(|entry| (entry.key.clone(), as_written(&entry.value, section.or(Some(&entry.key)))))
-            .collect(),
+        Kind::Map(entries) => {
+            let mut map = Map::new();
+            for entry in entries {
+                let top_level_key = section.unwrap_or(&entry.key);
+                map.insert(entry.key.clone(), as_written(&entry.value, Some(top_level_key)));
+            }
+            Value::Object(map)
+        }
     }
+}
+
+fn is_json_spelling(text: &str, value: &Value) -> bool {
+    serde_json::to_string(value).is_ok_and(|json| json == text)
 }
 
 /// Returns node.yaml with the changes that `change` makes to its sections. The other sections keep their text and their
@@ -68,11 +79,7 @@ pub fn edit(bytes: &[u8], change: impl FnOnce(&mut Map<String, Value>)) -> base:
         };
         match parts.iter_mut().find(|part| part.lines().next().and_then(section_of) == Some(name)) {
             // The comments at the end of a section are kept, because they are mostly about the next section.
-            Some(part) => {
-                let comment_bytes: usize =
-                    part.split_inclusive('\n').rev().take_while(|line| !has_content(line)).map(str::len).sum();
-                *part = section + part.get(part.len() - comment_bytes..).unwrap_or_default();
-            }
+            Some(part) => *part = section + trailing_comments(part),
             None => parts.push(format!("\n{section}")),
         }
     }
@@ -83,6 +90,13 @@ pub fn edit(bytes: &[u8], change: impl FnOnce(&mut Map<String, Value>)) -> base:
     let is_right = parse(text.as_bytes()).is_ok_and(|parsed| parsed == after);
     let text = if is_right { text } else { write(&after)? };
     Ok(text.into_bytes())
+}
+
+/// The comments and blank lines at the end of a text.
+fn trailing_comments(text: &str) -> &str {
+    let lines = text.split_inclusive('\n').rev().take_while(|line| !has_content(line));
+    let length: usize = lines.map(str::len).sum();
+    text.get(text.len() - length..).unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -38,16 +38,24 @@ pub struct Upgrade<'a> {
 
 impl Config {
     pub fn upgrade(&self) -> Upgrade<'_> {
-        let text = |key| self.roles.capabilities.as_ref()?.get(KEY)?.get(key)?.as_str().filter(|text| !text.is_empty());
-        let duration = |key, default| text(key).and_then(|text| parse_duration(text).ok()).unwrap_or(default);
-        let schedule = text("window").and_then(|text| Schedule::parse(text).ok());
+        let schedule = self.upgrade_value("window").and_then(|text| Schedule::parse(text).ok());
+        let window_length = self.upgrade_duration("window_length").unwrap_or(DEFAULT_LENGTH);
         Upgrade {
-            channel: text("channel"),
-            window: schedule.map(|schedule| (schedule, duration("window_length", DEFAULT_LENGTH))),
-            window_text: text("window"),
-            wait: duration("wait", DEFAULT_WAIT),
-            soak: duration("soak", DEFAULT_SOAK),
+            channel: self.upgrade_value("channel"),
+            window: schedule.map(|schedule| (schedule, window_length)),
+            window_text: self.upgrade_value("window"),
+            wait: self.upgrade_duration("wait").unwrap_or(DEFAULT_WAIT),
+            soak: self.upgrade_duration("soak").unwrap_or(DEFAULT_SOAK),
         }
+    }
+
+    fn upgrade_value(&self, key: &str) -> Option<&str> {
+        let section = self.roles.capabilities.as_ref()?.get(KEY)?;
+        section.get(key)?.as_str().filter(|text| !text.is_empty())
+    }
+
+    fn upgrade_duration(&self, key: &str) -> Option<Duration> {
+        parse_duration(self.upgrade_value(key)?).ok()
     }
 }
 

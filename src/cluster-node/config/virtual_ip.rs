@@ -77,8 +77,9 @@ pub fn stored_form(content: &[u8]) -> Option<Zeroizing<Vec<u8>>> {
             let mut roles = map_or_empty(sections.get("roles"));
             let mut capabilities = map_or_empty(roles.get("capabilities"));
             if let Value::Object(section) = value {
-                let written = section.into_iter().filter(|(_, value)| !value.is_null());
-                value = map_or_empty(capabilities.get(*key)).into_iter().chain(written).collect();
+                let mut merged = map_or_empty(capabilities.get(*key));
+                merged.extend(section.into_iter().filter(|(_, setting)| !setting.is_null()));
+                value = Value::Object(merged);
             }
             capabilities.insert((*key).to_owned(), value);
             roles.insert("capabilities".to_owned(), capabilities.into());

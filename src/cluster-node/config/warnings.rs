@@ -50,7 +50,9 @@ pub(super) fn find(root: &Field, config: &Config, login: &Login, known: Vec<Mist
         (alerts::stored(&at("roles")), "a section with a key such as url"),
         (upgrade::stored(&at("roles")), "a section with a key such as channel"),
     ] {
-        if setting.node.is_none() && at(&setting.key).node.is_some() {
+        let is_written = at(&setting.key).node.is_some();
+        let has_right_form = setting.node.is_some();
+        if is_written && !has_right_form {
             reader.report(&setting, format!("ignored, because it is not {form}"));
         }
     }
