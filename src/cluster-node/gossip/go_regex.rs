@@ -38,7 +38,8 @@ fn translate(text: &str, max_bytes: usize) -> Option<String> {
                     let literal = rest.split_once("\\E").map_or(rest.as_str(), |(literal, _)| literal);
                     out.push_str(&regex_lite::escape(literal));
                     // Continue after the literal, and skip the two characters of `\E`.
-                    letters = text.get(text.len() - rest.len() + literal.len()..)?.chars().peekable();
+                    let literal_start = text.len() - rest.len();
+                    letters = text.get(literal_start + literal.len()..)?.chars().peekable();
                     letters.nth(1);
                 }
                 kind @ ('p' | 'P') => {
@@ -112,28 +113,32 @@ fn category(letters: &mut Peekable<Chars<'_>>, mut negated: bool) -> Option<Stri
     let mut ranges = String::new();
     let mut start = 0_u32;
     let mut end = 0_u32;
-    let mut write_range = |start: u32, end: u32| {
-        // Surrogates are not characters, and `regex-lite` refuses them.
-        for (start, end) in [(start, end.min(0xd800)), (start.max(0xe000), end)] {
-            if start < end {
-                write!(ranges, "\\x{{{start:x}}}-\\x{{{:x}}}", end - 1).unwrap_or_default();
-            }
-        }
-    };
 
     // `start..end` grows over adjacent runs that belong to the result. A run that does not belong to it ends the range.
     for (length, kind) in runs() {
         let belongs = CATEGORIES.get(kind).is_some_and(&is_selected) != negated;
         if !belongs {
-            write_range(start, end);
+            write_range(&mut ranges, start, end);
             start = end + length;
         }
         end += length;
     }
-    write_range(start, end);
+    write_range(&mut ranges, start, end);
 
     // `regex-lite` rejects an empty class, so a negated full range stands in for it.
     Some(if ranges.is_empty() { "^\\x{0}-\\x{10ffff}".to_owned() } else { ranges })
+}
+
+/// Appends the code points `start..end` to a class. Surrogates are left out: they are not characters, and `regex-lite`
+/// refuses them.
+fn write_range(class: &mut String, start: u32, end: u32) {
+    let below_surrogates = start..end.min(0xd800);
+    let above_surrogates = start.max(0xe000)..end;
+    for part in [below_surrogates, above_surrogates] {
+        if !part.is_empty() {
+            write!(class, "\\x{{{:x}}}-\\x{{{:x}}}", part.start, part.end - 1).unwrap_or_default();
+        }
+    }
 }
 
 /// Decodes [`CATEGORY_RUNS`]: returns the length of each run and the index of its category.

@@ -10,6 +10,13 @@ use base::Time;
 
 const MAX_CLIENTS: usize = 256;
 
+fn done_or_refused(result: Result<(), Refusal>) -> NodeResponse {
+    match result {
+        Ok(()) => NodeResponse::Done,
+        Err(refusal) => NodeResponse::Refused(refusal.to_string()),
+    }
+}
+
 impl Node {
     /// Accepts an RPC client. At the limit, the oldest unauthenticated client is disconnected. Returns `None` if all
     /// clients are authenticated, or if the node is shutting down: the caller then closes the new connection.
@@ -45,11 +52,6 @@ impl Node {
 
     /// Performs a request. `None` if its response is deferred.
     fn answer(&mut self, now: Time, conn_id: ConnectionId, request: NodeRequest) -> Option<NodeResponse> {
-        let done_or_refused = |result: Result<(), Refusal>| match result {
-            Ok(()) => NodeResponse::Done,
-            Err(refusal) => NodeResponse::Refused(refusal.to_string()),
-        };
-
         Some(match request {
             NodeRequest::Event(NewEvent { name, payload, coalesce }) => {
                 self.log(Level::Debug, format!("agent: Requesting user event send: {name}. Coalesced: {coalesce}."));
@@ -137,10 +139,7 @@ impl Node {
                 self.log(Level::Err, format!("agent: {error}"));
                 NodeResponse::Refused(error)
             }
-            None => match self.serf.set_tags(tags) {
-                Ok(()) => NodeResponse::Done,
-                Err(refusal) => NodeResponse::Refused(refusal.to_string()),
-            },
+            None => done_or_refused(self.serf.set_tags(tags)),
         };
         self.answer_deferred(conn_id, answer);
     }

@@ -64,7 +64,7 @@ pub struct Discovery {
 impl Discovery {
     /// Starts discovery on `port`; 0 stands for this node's own port. With `None`, discovery is off.
     pub fn new(port: Option<u16>, replay: bool, now: Time) -> Discovery {
-        let due = port.map(|_| now);
+        let due = if port.is_some() { Some(now) } else { None };
         let port = port.unwrap_or_default();
         Discovery {
             port,
@@ -106,7 +106,7 @@ impl Discovery {
 
 impl Node {
     /// Requests the list of this host's networks if the next ping is due.
-    pub(super) fn search(&mut self, now: Time) {
+    pub(super) fn discover_if_due(&mut self, now: Time) {
         if self.lan.due.is_none_or(|due| due > now) {
             return;
         }
@@ -114,8 +114,11 @@ impl Node {
             self.lan.due = None;
             return;
         }
-        let pause = INITIAL_PING_DELAYS.get(self.lan.pings).copied();
-        let pause = pause.unwrap_or(if self.is_alone() { PING_INTERVAL_ALONE } else { PING_INTERVAL_IN_CLUSTER });
+        let pause = match INITIAL_PING_DELAYS.get(self.lan.pings) {
+            Some(delay) => *delay,
+            None if self.is_alone() => PING_INTERVAL_ALONE,
+            None => PING_INTERVAL_IN_CLUSTER,
+        };
         self.lan.pings += 1;
         self.lan.due = Some(now + pause);
         self.actions.push_back(Action::Networks);
@@ -135,8 +138,11 @@ impl Node {
         self.lan.own_auth_tags.clear();
 
         let port = if self.lan.port == 0 { self.port } else { self.lan.port };
-        let ips_of_smaller_names: Vec<IpAddr> =
-            self.present().filter(|member| member.name < self.name).filter_map(|member| member.addr.ip()).collect();
+        let ips_of_smaller_names: Vec<IpAddr> = self
+            .alive_members()
+            .filter(|member| member.name < self.name)
+            .filter_map(|member| member.addr.ip())
+            .collect();
         for network in networks {
             if ips_of_smaller_names.iter().any(|ip| network.contains(*ip)) {
                 continue;
@@ -152,7 +158,9 @@ impl Node {
             }
 
             for bytes in packet::encode(&[ping.encode()], None, &layers, rng) {
-                self.lan.own_auth_tags.extend(bytes.last_chunk::<{ size_of::<AuthTag>() }>());
+                if let Some(auth_tag) = bytes.last_chunk() {
+                    self.lan.own_auth_tags.push(*auth_tag);
+                }
                 self.actions.push_back(Action::Send { to, bytes });
             }
 
@@ -167,29 +175,30 @@ impl Node {
         // The sender's prefix length is unknown, so the usual one is assumed.
         let length = if from.is_ipv4() { 24 } else { 64 };
         let near = Network { own: from.ip(), length, all: from };
-        let neighbours = self.present().filter_map(|member| member.addr.ip()).filter(|ip| near.contains(*ip)).count();
+        let neighbours =
+            self.alive_members().filter_map(|member| member.addr.ip()).filter(|ip| near.contains(*ip)).count();
         rng.below(neighbours) < MAX_ACKS
     }
 
     /// Queues a discovered node for a join.
-    pub(super) fn found(&mut self, now: Time, from: SocketAddr) {
+    pub(super) fn queue_discovered(&mut self, now: Time, from: SocketAddr) {
         if self.lan.responders.len() < MAX_ACKS && !self.lan.responders.contains(&from) {
             self.lan.responders.push_back(from);
         }
-        self.join_found(now);
+        self.join_next_discovered(now);
     }
 
     /// Continues with the next discovered node after a join has finished.
-    pub(super) fn joined_found(&mut self, now: Time) {
+    pub(super) fn finish_discovery_join(&mut self, now: Time) {
         self.lan.joining = false;
-        self.join_found(now);
+        self.join_next_discovered(now);
     }
 
     /// Joins through the next discovered node. Members are skipped after the first [`MIN_JOINS`] joins.
-    fn join_found(&mut self, now: Time) {
+    fn join_next_discovered(&mut self, now: Time) {
         while !self.lan.joining && self.serf.is_staying() {
             let Some(from) = self.lan.responders.pop_front() else { return };
-            if self.lan.joined < MIN_JOINS || !self.present().any(|member| member.socket() == Some(from)) {
+            if self.lan.joined < MIN_JOINS || !self.alive_members().any(|member| member.socket() == Some(from)) {
                 self.lan.joining = true;
                 self.lan.joined += 1;
                 self.join(now, Origin::Found, &[from.to_string()], self.lan.replay);
@@ -198,7 +207,7 @@ impl Node {
     }
 
     /// The members that are alive, including this node.
-    fn present(&self) -> impl Iterator<Item = &Member> {
+    fn alive_members(&self) -> impl Iterator<Item = &Member> {
         self.serf.members().filter(|member| member.status == Status::Alive)
     }
 }

@@ -73,6 +73,31 @@ pub struct Outcome {
     pub mismatch: Option<Problem>,
 }
 
+/// A host to resolve.
+#[derive(Debug)]
+pub struct Lookup {
+    pub id: u64,
+    pub host: String,
+    pub port: u16,
+}
+
+#[derive(Debug)]
+struct PendingLookup {
+    join: JoinId,
+    /// The index of the target in the join's list.
+    index: usize,
+    target: String,
+}
+
+#[derive(Debug)]
+struct FailedTarget {
+    /// The index of the target in the join's list.
+    index: usize,
+    /// The error in Go's wording.
+    text: String,
+    failure: JoinFailure,
+}
+
 #[derive(Debug)]
 struct Join {
     origin: Origin,
@@ -83,16 +108,16 @@ struct Join {
     /// Number of addresses that are being tried.
     running: usize,
     joined: usize,
-    /// The index of each failed target, and its error in Go's wording and typed.
-    errors: Vec<(usize, String, JoinFailure)>,
+    errors: Vec<FailedTarget>,
     mismatch: Option<Problem>,
 }
 
 impl Join {
-    /// Records that the target with the index `at` could not be resolved.
-    fn unresolved(&mut self, at: usize, target: String, cause: String) {
+    /// Records that the target at `index` could not be resolved.
+    fn unresolved(&mut self, index: usize, target: String, cause: String) {
         let text = format!("Failed to resolve {target}: {cause}");
-        self.errors.push((at, text, JoinFailure { target, connected: false, cause: Cause::Other(cause) }));
+        let failure = JoinFailure { target, connected: false, cause: Cause::Other(cause) };
+        self.errors.push(FailedTarget { index, text, failure });
     }
 }
 
@@ -100,16 +125,15 @@ impl Join {
 #[derive(Debug, Default)]
 pub struct Joins {
     joins: BTreeMap<JoinId, Join>,
-    /// For each lookup in progress: its join, and the index and text of its target.
-    lookups: BTreeMap<u64, (JoinId, usize, String)>,
+    lookups: BTreeMap<u64, PendingLookup>,
     /// The last id that was assigned. Joins and lookups share this counter.
     last: u64,
 }
 
 impl Joins {
-    /// Begins a join through `targets`. Returns its id, and the id, host and port of each lookup to start. Without
-    /// targets the join is finished at once.
-    pub fn begin(&mut self, origin: Origin, targets: &[String], port: u16) -> (JoinId, Vec<(u64, String, u16)>) {
+    /// Begins a join through `targets`. Returns its id, and the lookups to start. Without targets the join is finished
+    /// at once.
+    pub fn begin(&mut self, origin: Origin, targets: &[String], port: u16) -> (JoinId, Vec<Lookup>) {
         self.last += 1;
         let id = self.last;
         let mut join = Join {
@@ -123,16 +147,16 @@ impl Joins {
         };
 
         let mut lookups = Vec::new();
-        for (at, target) in targets.iter().enumerate().take(MAX_JOIN_ADDRESSES) {
+        for (index, target) in targets.iter().enumerate().take(MAX_JOIN_ADDRESSES) {
             match host(target, port) {
                 Some((host, port)) => {
                     self.last += 1;
                     let lookup = self.last;
-                    self.lookups.insert(lookup, (id, at, target.clone()));
+                    self.lookups.insert(lookup, PendingLookup { join: id, index, target: target.clone() });
                     join.lookups += 1;
-                    lookups.push((lookup, host, port));
+                    lookups.push(Lookup { id: lookup, host, port });
                 }
-                None => join.unresolved(at, target.clone(), "it is not a host".to_owned()),
+                None => join.unresolved(index, target.clone(), "it is not a host".to_owned()),
             }
         }
 
@@ -142,7 +166,7 @@ impl Joins {
 
     /// Stores the addresses that a lookup has found, or its error. Returns the join that it belongs to.
     pub fn found(&mut self, lookup: u64, found: Result<Vec<SocketAddr>, String>) -> Option<JoinId> {
-        let (id, at, target) = self.lookups.remove(&lookup)?;
+        let PendingLookup { join: id, index, target } = self.lookups.remove(&lookup)?;
         let join = self.joins.get_mut(&id)?;
         join.lookups -= 1;
         match found {
@@ -150,9 +174,9 @@ impl Joins {
                 let mut addresses: Vec<_> = addresses.into_iter().map(canonical).collect();
                 addresses.dedup();
                 let free = MAX_JOIN_ADDRESSES.saturating_sub(join.waiting.len());
-                join.waiting.extend(addresses.into_iter().take(free).map(|address| (at, address)));
+                join.waiting.extend(addresses.into_iter().take(free).map(|address| (index, address)));
             }
-            Err(cause) => join.unresolved(at, target, cause),
+            Err(cause) => join.unresolved(index, target, cause),
         }
         Some(id)
     }
@@ -175,7 +199,7 @@ impl Joins {
                 let target = attempt.to.ip().to_string();
                 let text = format!("Failed to join {target}: {error}");
                 let failure = JoinFailure { target, connected: error.dialing.is_none(), cause: error.cause };
-                join.errors.push((attempt.target, text, failure));
+                join.errors.push(FailedTarget { index: attempt.target, text, failure });
                 if join.mismatch.is_none() {
                     join.mismatch = error.mismatch;
                 }
@@ -194,8 +218,9 @@ impl Joins {
         if join.joined != 0 {
             join.errors.clear();
         }
-        join.errors.sort_by_key(|(at, ..)| *at);
-        let (texts, failures): (Vec<_>, _) = join.errors.into_iter().map(|(_, text, failure)| (text, failure)).unzip();
+        join.errors.sort_by_key(|failed| failed.index);
+        let (texts, failures): (Vec<_>, _) =
+            join.errors.into_iter().map(|failed| (failed.text, failed.failure)).unzip();
         let error = multierror(&texts);
         Some(Outcome { origin: join.origin, joined: join.joined, error, failures, mismatch: join.mismatch })
     }
@@ -237,7 +262,8 @@ pub fn host(target: &str, port: u16) -> Option<(String, u16)> {
         None => (target, port),
     };
     let is_allowed = |letter: char| !letter.is_whitespace() && !letter.is_control() && letter != ':';
-    (!host.is_empty() && host.len() < 256 && host.chars().all(is_allowed)).then(|| (host.to_owned(), port))
+    let is_valid = !host.is_empty() && host.len() < 256 && host.chars().all(is_allowed);
+    is_valid.then(|| (host.to_owned(), port))
 }
 
 #[cfg(test)]
@@ -281,8 +307,8 @@ mod tests {
             assert_eq!(lookups.len(), 2);
             assert_eq!(joins.outcome(id), None);
 
-            joins.found(lookups[1].0, Ok(vec!["127.0.0.1:1".parse().unwrap()]));
-            joins.found(lookups[0].0, Err("lookup nowhere: no such host".to_owned()));
+            joins.found(lookups[1].id, Ok(vec!["127.0.0.1:1".parse().unwrap()]));
+            joins.found(lookups[0].id, Err("lookup nowhere: no such host".to_owned()));
             let attempt = joins.attempt(id).unwrap();
             assert_eq!(attempt, Attempt { join: id, target: 1, to: "127.0.0.1:1".parse().unwrap() });
             assert_eq!(joins.attempt(id), None);

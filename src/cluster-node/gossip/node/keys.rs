@@ -4,11 +4,21 @@ use super::{Action, ConnectionId, Node};
 use crate::Name;
 use crate::rpc::{Level, NodeResponse, OwnKey};
 use crate::serf::{KeyChange, KeyOutcome, KeyReport};
-use crate::wire::crypt::{Key, Keyring};
+use crate::wire::crypt::{Key, KeyError, Keyring};
 use base::Time;
 
 /// The operation id of a change to the local keyring only. Serf's ids for cluster-wide operations count up from 1.
 const OWN_KEYS_OPERATION: u64 = u64::MAX;
+
+/// A change of the local keyring that is being saved.
+#[derive(Debug)]
+pub(super) struct PendingKeyChange {
+    client: ConnectionId,
+    /// The keyring to use if the write fails.
+    fallback: Keyring,
+    /// The unlisted keys to restore if the write fails.
+    unlisted_keys: Vec<Key>,
+}
 
 impl Node {
     /// Applies a cluster-wide key operation to the local keyring. A changed keyring is saved before the response is
@@ -55,31 +65,48 @@ impl Node {
             // Fails only for the primary key, which must stay because this node encrypts with it.
             let _ = ring.remove(new.bytes());
         }
-        let failed = |write_error| KeyOutcome::Failed(format!("Failed to write keyring file: {write_error}"));
-        self.serf.key_changed(now, operation_id, write_error.map_or(KeyOutcome::Done, failed));
+        let outcome = match write_error {
+            Some(write_error) => KeyOutcome::Failed(format!("Failed to write keyring file: {write_error}")),
+            None => KeyOutcome::Done,
+        };
+        self.serf.key_changed(now, operation_id, outcome);
     }
 
     /// Changes only the local keyring, for a client. `None` if the response is deferred until the keys are saved.
     pub(super) fn change_own_keys(&mut self, conn_id: ConnectionId, step: OwnKey, key: Key) -> Option<NodeResponse> {
+        match self.try_change_own_keys(conn_id, step, key) {
+            Ok(response) => response,
+            Err(error) => Some(NodeResponse::Refused(error.to_string())),
+        }
+    }
+
+    fn try_change_own_keys(
+        &mut self,
+        client: ConnectionId,
+        step: OwnKey,
+        key: Key,
+    ) -> Result<Option<NodeResponse>, KeyError> {
         let Some(ring) = &mut self.keyring else {
-            return Some(NodeResponse::Refused("No keyring to modify (encryption not enabled)".to_owned()));
+            return Ok(Some(NodeResponse::Refused("No keyring to modify (encryption not enabled)".to_owned())));
         };
 
         // The keyring to use if the keyring file cannot be written.
         let mut fallback = ring.clone();
-        let done = match step {
-            OwnKey::Hear => match ring.install(key.clone()) {
-                Ok(is_new) => {
-                    if is_new {
-                        self.unlisted_keys.push(key);
-                    }
-                    return Some(NodeResponse::Done);
+        match step {
+            OwnKey::Hear => {
+                let is_new = ring.install(key.clone())?;
+                if is_new {
+                    self.unlisted_keys.push(key);
                 }
-                Err(error) => Err(error),
-            },
-            OwnKey::Use => ring.install(key.clone()).and_then(|_| ring.use_key(key.bytes())),
-            OwnKey::Alone => Keyring::new(key).map(|alone| *ring = alone),
-            OwnKey::Switch | OwnKey::SwitchUnsaved => Keyring::new(key).map(|alone| {
+                return Ok(Some(NodeResponse::Done));
+            }
+            OwnKey::Use => {
+                ring.install(key.clone())?;
+                ring.use_key(key.bytes())?;
+            }
+            OwnKey::Alone => *ring = Keyring::new(key)?,
+            OwnKey::Switch | OwnKey::SwitchUnsaved => {
+                let alone = Keyring::new(key)?;
                 // A queued query came from a holder of the old key. If it were rebroadcast under the new key, the query
                 // could make the other nodes install a key that the holder has chosen, and then reveal the new key to
                 // the holder by `list-keys`.
@@ -87,26 +114,23 @@ impl Node {
                 self.unlisted_keys.clear();
                 *ring = alone.clone();
                 fallback = alone;
-            }),
-        };
-
-        if let Err(error) = done {
-            return Some(NodeResponse::Refused(error.to_string()));
+            }
         }
         if step == OwnKey::SwitchUnsaved {
-            return Some(NodeResponse::Done);
+            return Ok(Some(NodeResponse::Done));
         }
 
-        self.actions
-            .push_back(Action::Keyring { key: OWN_KEYS_OPERATION, keys: ring.keys().map(Key::base64).collect() });
-        self.own_keys = Some((conn_id, fallback, std::mem::take(&mut self.unlisted_keys)));
-        None
+        let keys = ring.keys().map(Key::base64).collect();
+        self.actions.push_back(Action::Keyring { key: OWN_KEYS_OPERATION, keys });
+        let unlisted_keys = std::mem::take(&mut self.unlisted_keys);
+        self.pending_key_change = Some(PendingKeyChange { client, fallback, unlisted_keys });
+        Ok(None)
     }
 
     /// Answers the client of [`Node::change_own_keys`] after the write of the keyring file. If the write failed, the
     /// change is rolled back, unless it was a switch.
     fn own_keys_saved(&mut self, write_error: Option<String>) {
-        let Some((conn_id, fallback, unlisted_keys)) = self.own_keys.take() else { return };
+        let Some(PendingKeyChange { client, fallback, unlisted_keys }) = self.pending_key_change.take() else { return };
         let answer = match write_error {
             None => NodeResponse::Done,
             Some(write_error) => {
@@ -115,7 +139,7 @@ impl Node {
                 NodeResponse::Refused(format!("Failed to write keyring file: {write_error}"))
             }
         };
-        self.answer_deferred(conn_id, answer);
+        self.answer_deferred(client, answer);
     }
 
     /// Answers the client whose cluster-wide key operation has finished.
@@ -148,5 +172,8 @@ fn apply_change(ring: &mut Keyring, change: KeyChange, unlisted_keys: &mut Vec<K
             return KeyOutcome::Keys(listed.map(|key| Name::from(key.base64().as_str())).collect());
         }
     };
-    done.map_or_else(|error| KeyOutcome::Failed(error.to_string()), |()| KeyOutcome::Done)
+    match done {
+        Ok(()) => KeyOutcome::Done,
+        Err(error) => KeyOutcome::Failed(error.to_string()),
+    }
 }

@@ -43,6 +43,7 @@ use base::Time;
 use base::rng::Rng;
 use discovery::Discovery;
 use join::{Joins, Origin};
+use keys::PendingKeyChange;
 use peer_connection::{PeerConnection, Purpose};
 use refusals::{Refusals, kind, topic};
 use replay_filter::ReplayFilter;
@@ -126,9 +127,7 @@ pub struct Node {
     unsaved_keys: BTreeMap<u64, Key>,
     /// Keys that decrypt packets, but are neither saved nor listed by `list-keys`.
     unlisted_keys: Vec<Key>,
-    /// The local keyring change that is being saved: the requesting client, and the keyring and unlisted keys to
-    /// restore if the write fails.
-    own_keys: Option<(ConnectionId, Keyring, Vec<Key>)>,
+    pending_key_change: Option<PendingKeyChange>,
     /// The latest lines of the log, for new monitors.
     lines: VecDeque<Line>,
     /// The latest problems with their times, for new subscribers.
@@ -186,7 +185,7 @@ impl Node {
             key_requests: BTreeMap::new(),
             unsaved_keys: BTreeMap::new(),
             unlisted_keys: Vec::new(),
-            own_keys: None,
+            pending_key_change: None,
             lines: VecDeque::new(),
             problems: VecDeque::new(),
             actions: VecDeque::new(),
@@ -197,8 +196,8 @@ impl Node {
         if !setup.join.is_empty() {
             node.join(now, Origin::Start, &setup.join, setup.replay);
         }
-        node.seed(now);
-        node.search(now);
+        node.join_seeds_if_due(now);
+        node.discover_if_due(now);
         node.drain_outputs(now, rng);
         Ok(node)
     }
@@ -220,8 +219,8 @@ impl Node {
         match event {
             Event::Tick => {
                 self.close_timed_out(now, rng);
-                self.seed(now);
-                self.search(now);
+                self.join_seeds_if_due(now);
+                self.discover_if_due(now);
                 self.join_unknown_node(now);
                 self.swim.handle(now, swim_event::Tick, rng, &mut self.serf);
                 self.serf.tick(now);
@@ -243,8 +242,11 @@ impl Node {
                 if self.sessions.contains_key(&conn_id) {
                     self.client_gone(conn_id);
                 } else {
-                    self.peers.entry(conn_id).and_modify(|peer| peer.refused = refused);
-                    self.drop_peer(now, conn_id, why.as_deref().map_or(Cause::Closed, Cause::from), None, rng);
+                    if let Some(peer) = self.peers.get_mut(&conn_id) {
+                        peer.refused = refused;
+                    }
+                    let cause = why.as_deref().map_or(Cause::Closed, Cause::from);
+                    self.drop_peer(now, conn_id, cause, None, rng);
                 }
             }
             Event::Resolved { lookup, found } => {
@@ -282,14 +284,24 @@ impl Node {
     /// When [`Event::Tick`] is due, unless another event comes first.
     pub fn deadline(&self) -> Option<Time> {
         let stream_timeout = self.peers.values().map(|peer| peer.until).min();
-        let node_deadlines = [self.seeds.deadline(), self.lan.deadline(), self.unknown_node_deadline(), stream_timeout];
-        [self.swim.deadline(&self.serf), self.serf.deadline()].into_iter().chain(node_deadlines).flatten().min()
+        let deadlines = [
+            self.swim.deadline(&self.serf),
+            self.serf.deadline(),
+            self.seeds.deadline(),
+            self.lan.deadline(),
+            self.unknown_node_deadline(),
+            stream_timeout,
+        ];
+        deadlines.into_iter().flatten().min()
     }
 
     /// The bytes to write next on a connection; may be empty.
     pub fn output(&self, conn_id: ConnectionId) -> &[u8] {
-        let peer = self.peers.get(&conn_id).map(PeerConnection::output);
-        peer.or_else(|| self.sessions.get(&conn_id).map(Session::output)).unwrap_or_default()
+        match (self.peers.get(&conn_id), self.sessions.get(&conn_id)) {
+            (Some(peer), _) => peer.output(),
+            (None, Some(session)) => session.output(),
+            (None, None) => &[],
+        }
     }
 
     /// Removes `count` written bytes from [`Node::output`]. If a client's requests were held back by its unwritten
@@ -360,17 +372,20 @@ impl Node {
         };
 
         // An encrypted packet ends with its authentication tag, which identifies the packet.
-        let auth_tag = if self.keyring.is_some() { bytes.last_chunk() } else { None };
-        if auth_tag.is_some_and(|tag| self.lan.is_own(tag)) {
-            return;
-        }
-        if auth_tag.is_some_and(|tag| !self.replay_filter.is_new(tag)) {
-            return self.refuse(now, kind(Refusal::Replayed), Some(from), &Refusal::Replayed.to_string());
+        if self.keyring.is_some()
+            && let Some(auth_tag) = bytes.last_chunk()
+        {
+            if self.lan.is_own(auth_tag) {
+                return;
+            }
+            if !self.replay_filter.is_new(auth_tag) {
+                return self.refuse(now, kind(Refusal::Replayed), Some(from), &Refusal::Replayed.to_string());
+            }
         }
 
         for message in packet.messages {
             match message {
-                Message::Ack(ack) if self.lan.is_answer(ack.seq) => self.found(now, from),
+                Message::Ack(ack) if self.lan.is_answer(ack.seq) => self.queue_discovered(now, from),
                 Message::Ping(ping) if ping.node.is_empty() && !self.should_ack_discovery_ping(from, rng) => {}
                 message => {
                     if let Message::Ping(ping) = &message {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::join::{JoinId, Origin, Outcome};
+use super::join::{JoinId, Lookup, Origin, Outcome};
 use super::peer_connection::Purpose;
 use super::problems::MAX_JOIN_PROBLEMS;
 use super::{Action, Node};
@@ -79,6 +79,16 @@ impl Seeds {
         Level::Warn
     }
 
+    /// The delay after a failed join.
+    fn retry_delay(&self) -> Duration {
+        // A limit on the number of attempts assumes the configured interval, so there is no backoff.
+        if self.max_tries > 0 {
+            return self.interval;
+        }
+        let doublings = self.tries.saturating_sub(1).min(16) as u32;
+        self.interval.min(MIN_RETRY_DELAY * 2_u32.pow(doublings))
+    }
+
     /// Records that a push/pull has succeeded.
     pub fn exchanged(&mut self) {
         self.exchanged = true;
@@ -92,7 +102,7 @@ impl Seeds {
 
 impl Node {
     /// Joins through the seeds if the next attempt is due.
-    pub(super) fn seed(&mut self, now: Time) {
+    pub(super) fn join_seeds_if_due(&mut self, now: Time) {
         if self.seeds.due.is_none_or(|due| due > now) {
             return;
         }
@@ -134,9 +144,12 @@ impl Node {
                 self.lan.restart(now);
             }
         }
-        if matches!(event, Event::Members { .. }) && self.seeds.due.is_some() && self.is_alone() {
+        if matches!(event, Event::Members { .. })
+            && let Some(due) = self.seeds.due
+            && self.is_alone()
+        {
             self.seeds.backoff = self.seeds.interval;
-            self.seeds.due = self.seeds.due.min(Some(now + self.seeds.backoff));
+            self.seeds.due = Some(due.min(now + self.seeds.backoff));
         }
     }
 
@@ -148,7 +161,7 @@ impl Node {
         let is_rejoin = matches!(origin, Origin::Seeds | Origin::Found) && self.seeds.exchanged;
         self.serf.ignore_old(!replay && !is_rejoin);
         let (id, lookups) = self.joins.begin(origin, targets, self.port);
-        for (lookup, host, port) in lookups {
+        for Lookup { id: lookup, host, port } in lookups {
             self.actions.push_back(Action::Resolve { lookup, host, port });
         }
         self.advance_join(now, id);
@@ -199,7 +212,7 @@ impl Node {
             }
             Origin::Start => {}
             Origin::Seeds => self.finish_seed_join(now, joined, level),
-            Origin::Found => self.joined_found(now),
+            Origin::Found => self.finish_discovery_join(now),
         }
     }
 
@@ -225,15 +238,10 @@ impl Node {
                 self.log(Level::Err, "agent: maximum retry join attempts made, exiting".to_owned());
                 return self.exit(false);
             }
-            let doublings = u32::try_from(seeds.tries.saturating_sub(1)).unwrap_or(u32::MAX).min(16);
-            // A limit on the number of attempts assumes the configured interval, so there is no backoff.
-            if seeds.max_tries > 0 {
-                seeds.interval
-            } else {
-                seeds.interval.min(MIN_RETRY_DELAY * 2_u32.pow(doublings))
-            }
+            seeds.retry_delay()
         } else {
-            seeds.backoff = (seeds.backoff * 2).min(MAX_REJOIN_INTERVAL.max(seeds.interval));
+            let max_backoff = MAX_REJOIN_INTERVAL.max(seeds.interval);
+            seeds.backoff = (seeds.backoff * 2).min(max_backoff);
             seeds.backoff
         };
         seeds.due = Some(now + pause);

@@ -28,6 +28,13 @@ const SUSPICIOUS_STREAMS_PER_HOST: usize = 16;
 /// A legitimate node sends its request within this time after connecting.
 const REQUEST_GRACE_PERIOD: Duration = Duration::from_secs(1);
 
+/// The error of a stream whose reply was an error, or could not be used.
+fn reply_error(text: String) -> StreamError {
+    // memberlist's protocol has no error codes: only this text shows that the other node lacks this node's key.
+    let mismatch = text.contains("No installed keys could decrypt").then_some(Problem::UnknownKey(None));
+    StreamError { dialing: None, cause: Cause::Other(text), mismatch }
+}
+
 impl Node {
     /// Accepts a stream from another node. At [`MAX_INBOUND_STREAMS`], a stream whose request is incomplete is evicted.
     /// Returns `None` if there is no such stream: the caller then closes the new one.
@@ -54,16 +61,17 @@ impl Node {
     /// nodes start at once, picks the stream with the fewest bytes among those older than [`REQUEST_GRACE_PERIOD`].
     fn eviction_candidate(&self, now: Time) -> Option<(ConnectionId, SocketAddr)> {
         let incomplete = || self.peers.iter().filter(|(_, peer)| matches!(peer.awaiting, Awaiting::InboundRequest(_)));
-        // For each host: the number of its streams, and the id and the address of its oldest stream.
-        let mut hosts = BTreeMap::new();
+        // The streams of each host, the oldest first.
+        let mut by_host: BTreeMap<_, Vec<(ConnectionId, SocketAddr)>> = BTreeMap::new();
         for (conn_id, peer) in incomplete() {
-            let (count, ..) = hosts.entry(peer.address.ip()).or_insert((0_usize, Reverse(*conn_id), peer.address));
-            *count += 1;
+            by_host.entry(peer.address.ip()).or_default().push((*conn_id, peer.address));
         }
-        if let Some((count, Reverse(oldest), address)) = hosts.into_values().max()
-            && count >= SUSPICIOUS_STREAMS_PER_HOST
+        // Of two hosts with equally many streams, the one with the older stream is chosen.
+        let busiest = by_host.into_values().max_by_key(|streams| (streams.len(), Reverse(streams.first().copied())));
+        if let Some(streams) = busiest
+            && streams.len() >= SUSPICIOUS_STREAMS_PER_HOST
         {
-            return Some((oldest, address));
+            return streams.first().copied();
         }
 
         // All inbound streams have the same timeout, so the deadline of a stream shows its age.
@@ -225,12 +233,7 @@ impl Node {
             (Reply::Error(text), _) => Err(format!("Remote error: {text}")),
             (Reply::Ack(_) | Reply::PushPull(_), _) => Err("unexpected reply".to_owned()),
         };
-        let error = |text: String| {
-            // memberlist's protocol has no error codes: only this text shows that the other node lacks this node's key.
-            let mismatch = text.contains("No installed keys could decrypt").then_some(Problem::UnknownKey(None));
-            StreamError { dialing: None, cause: Cause::Other(text), mismatch }
-        };
-        self.finish_outbound(now, conn_id, result.map_err(error), rng);
+        self.finish_outbound(now, conn_id, result.map_err(reply_error), rng);
     }
 
     /// Merges the state of another node.
@@ -263,9 +266,10 @@ impl Node {
             Purpose::PushPull(name) => {
                 if let Err(error) = result {
                     self.log(Level::Err, format!("memberlist: Push/Pull with {name} failed: {error}"));
-                    let problem = error.dialing.map(|to| Problem::NoTcp(name, to)).or(error.mismatch);
-                    if let Some(problem) = problem {
-                        self.report(now, problem);
+                    if let Some(to) = error.dialing {
+                        self.report(now, Problem::NoTcp(name, to));
+                    } else if let Some(mismatch) = error.mismatch {
+                        self.report(now, mismatch);
                     }
                 }
             }

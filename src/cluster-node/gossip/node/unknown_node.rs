@@ -47,7 +47,7 @@ impl Node {
         if let Some(UnknownNode { node, at, .. }) = self.unknown_node.take_if(|unknown_node| unknown_node.until <= now)
             && self.serf.member(&node).is_none()
         {
-            self.found(now, at);
+            self.queue_discovered(now, at);
         }
     }
 }

@@ -35,10 +35,6 @@ impl MemberFilter {
         if tags.len() > MAX_FILTER_TAGS {
             return None;
         }
-        let compile_anchored = |text: &[u8]| {
-            let text = format!("^{}$", std::str::from_utf8(text).ok()?);
-            go_regex::compile(&text, MAX_REGEX_BYTES)
-        };
 
         let mut filter = MemberFilter::default();
         if !name.is_empty() {
@@ -55,13 +51,31 @@ impl MemberFilter {
 
     /// Whether a member passes the filter. A missing tag counts as empty.
     pub fn matches(&self, member: &Member) -> bool {
-        let fits = |regex: &Regex, bytes: &[u8]| regex.is_match(&String::from_utf8_lossy(bytes));
-        let tags_match =
-            |tags: &Tags| self.tags.iter().all(|(tag, regex)| fits(regex, tags.get(tag).map_or(&[][..], Name::bytes)));
-        (self.tags.is_empty() || tags_match(&member.tags()))
+        self.matches_tags(member)
             && self.status.as_ref().is_none_or(|regex| regex.is_match(member.status.as_str()))
-            && self.name.as_ref().is_none_or(|regex| fits(regex, member.name.bytes()))
+            && self.name.as_ref().is_none_or(|regex| matches_bytes(regex, member.name.bytes()))
     }
+
+    fn matches_tags(&self, member: &Member) -> bool {
+        // This saves decoding the member's tags.
+        if self.tags.is_empty() {
+            return true;
+        }
+        let tags = member.tags();
+        self.tags.iter().all(|(tag, regex)| {
+            let value = tags.get(tag).map(Name::bytes).unwrap_or_default();
+            matches_bytes(regex, value)
+        })
+    }
+}
+
+fn compile_anchored(expression: &[u8]) -> Option<Regex> {
+    let expression = std::str::from_utf8(expression).ok()?;
+    go_regex::compile(&format!("^{expression}$"), MAX_REGEX_BYTES)
+}
+
+fn matches_bytes(regex: &Regex, bytes: &[u8]) -> bool {
+    regex.is_match(&String::from_utf8_lossy(bytes))
 }
 
 /// A filter for the events of a client's stream or of an event handler.

@@ -50,7 +50,9 @@ impl Outbox {
 
     fn push(&mut self, is_record: bool, bytes: Vec<u8>) {
         self.bytes += bytes.len();
-        self.records += usize::from(is_record);
+        if is_record {
+            self.records += 1;
+        }
         self.waiting.push_back(Chunk { is_record, bytes });
     }
 
@@ -66,7 +68,9 @@ impl Outbox {
         self.written += count;
         self.bytes -= count;
         if self.written == chunk.bytes.len() {
-            self.records -= usize::from(chunk.is_record);
+            if chunk.is_record {
+                self.records -= 1;
+            }
             self.waiting.pop_front();
             self.written = 0;
         }

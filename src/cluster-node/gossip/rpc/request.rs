@@ -199,11 +199,14 @@ impl RequestBuffer {
 
 /// Checks the addresses of a request for detours, which are keyed by the names of members.
 fn detour(members: Tags) -> Command {
-    let parse = |(name, address): (Name, Name)| Some((name, std::str::from_utf8(address.bytes()).ok()?.parse().ok()?));
-    match members.into_iter().map(parse).collect() {
-        Some(detours) => Command::NodeRequest(NodeRequest::Detour(Detours(detours))),
-        None => Command::Invalid("Invalid address"),
+    let mut detours = Detours::default();
+    for (name, text) in members {
+        let Ok(address) = String::from_utf8_lossy(text.bytes()).parse::<IpAddr>() else {
+            return Command::Invalid("Invalid address");
+        };
+        detours.0.insert(name, address);
     }
+    Command::NodeRequest(NodeRequest::Detour(detours))
 }
 
 /// A user event to send.

@@ -103,7 +103,8 @@ impl Session {
     /// Whether to read more bytes. Applies backpressure while a request waits behind a pending one, or while the client
     /// does not read its responses.
     pub fn wants_input(&self) -> bool {
-        !self.closing && !self.outbox.is_full() && (self.pending.is_none() || self.input.is_empty())
+        let has_queued_request = self.pending.is_some() && !self.input.is_empty();
+        !self.closing && !self.outbox.is_full() && !has_queued_request
     }
 
     /// Stores bytes that the client has sent.
@@ -301,7 +302,10 @@ impl Session {
             NodeResponse::Problems(recent) => {
                 self.outbox.answer(response::header(seq, ""));
                 self.problems = Some(seq);
-                return recent.iter().for_each(|problem| self.problem(problem));
+                for problem in &recent {
+                    self.problem(problem);
+                }
+                return;
             }
             NodeResponse::Lines(lines) => {
                 self.outbox.answer(response::header(seq, ""));
@@ -584,7 +588,7 @@ mod tests {
         assert!(!session.wants_input());
 
         session.receive(&request("stats", 4, None));
-        assert!(session.next(Time::ZERO).is_none(), "it is full");
+        assert!(session.next(Time::ZERO).is_none(), "no request is read while the outbox is full");
         let text = take_output(&mut session);
         assert!(text.len() < 6 << 20, "{}", text.len());
         assert_eq!(text.matches("done").count(), 1);

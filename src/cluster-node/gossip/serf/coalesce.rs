@@ -35,7 +35,7 @@ impl Timer {
     }
 
     fn end(self) -> Option<Time> {
-        self.0.map(|(latest, quiet_period)| latest.min(quiet_period))
+        self.0.map(|(latest, quiet_end)| latest.min(quiet_end))
     }
 
     /// Whether the timer has expired. An expired timer is reset.
@@ -65,7 +65,7 @@ pub struct Coalescer {
 
 impl Coalescer {
     /// Delays an event. Returns it if it must be reported at once.
-    pub fn take(&mut self, now: Time, event: Event) -> Option<Event> {
+    pub fn delay(&mut self, now: Time, event: Event) -> Option<Event> {
         match event {
             Event::Members { kind, members } => {
                 self.member_timer.extend(now, MEMBER_EVENT_WINDOW);
@@ -115,7 +115,7 @@ impl Coalescer {
 
     /// The time from which [`Coalescer::due`] returns something.
     pub fn deadline(&self) -> Option<Time> {
-        self.member_timer.end().into_iter().chain(self.user_timer.end()).min()
+        [self.member_timer.end(), self.user_timer.end()].into_iter().flatten().min()
     }
 
     /// Reports the members' events, grouped by kind. If the last reported event of a member had the same kind, it is
@@ -196,8 +196,8 @@ mod tests {
     #[test]
     fn member_events_are_reported_after_the_quiet_period() {
         let mut coalescer = Coalescer::default();
-        assert_eq!(coalescer.take(at(0), member("a", MemberEventKind::Join)), None);
-        assert_eq!(coalescer.take(at(90), member("b", MemberEventKind::Join)), None);
+        assert_eq!(coalescer.delay(at(0), member("a", MemberEventKind::Join)), None);
+        assert_eq!(coalescer.delay(at(90), member("b", MemberEventKind::Join)), None);
         assert_eq!(coalescer.deadline(), Some(at(190)));
         assert_eq!(coalescer.due(at(189)), []);
         assert_eq!(reported(&coalescer.due(at(190))), ["member-join a,b"]);
@@ -207,7 +207,7 @@ mod tests {
     #[test]
     fn frequent_changes_delay_member_events_by_a_second_at_most() {
         let mut coalescer = Coalescer::default();
-        (0..=19).for_each(|n| assert_eq!(coalescer.take(at(n * 50), member("a", MemberEventKind::Update)), None));
+        (0..=19).for_each(|n| assert_eq!(coalescer.delay(at(n * 50), member("a", MemberEventKind::Update)), None));
         assert_eq!(coalescer.deadline(), Some(at(1000)));
         assert_eq!(reported(&coalescer.due(at(1000))), ["member-join a"]);
     }
@@ -216,7 +216,7 @@ mod tests {
     fn only_an_update_is_reported_twice_in_a_row() {
         let mut coalescer = Coalescer::default();
         let mut run = |kinds: &[MemberEventKind]| {
-            kinds.iter().for_each(|kind| assert_eq!(coalescer.take(at(0), member("a", *kind)), None));
+            kinds.iter().for_each(|kind| assert_eq!(coalescer.delay(at(0), member("a", *kind)), None));
             reported(&coalescer.due(at(5000)))
         };
 
@@ -243,18 +243,19 @@ mod tests {
             for (kind, tag, port) in events {
                 let record = Record { name: "a".into(), meta: vec![*tag], port: *port, ..Record::default() };
                 let members = vec![Member { record: record.into(), ..Member::default() }];
-                assert_eq!(coalescer.take(at(0), Event::Members { kind: *kind, members }), None);
+                assert_eq!(coalescer.delay(at(0), Event::Members { kind: *kind, members }), None);
             }
 
             let due = coalescer.due(at(5000));
-            let queued = |event: &Event| match event {
+            let describe = |event: &Event| match event {
                 Event::Members { kind, members } => {
-                    let queued: Vec<_> = members.iter().map(|member| (member.meta.clone(), member.port)).collect();
-                    format!("{} {queued:?}", kind.as_str())
+                    let tags_and_ports: Vec<_> =
+                        members.iter().map(|member| (member.meta.clone(), member.port)).collect();
+                    format!("{} {tags_and_ports:?}", kind.as_str())
                 }
                 event => panic!("{event:?}"),
             };
-            due.iter().map(queued).collect::<Vec<_>>()
+            due.iter().map(describe).collect::<Vec<_>>()
         };
 
         assert_eq!(run(&[(MemberEventKind::Join, 1, 1)]), ["member-join [([1], 1)]"]);
@@ -275,27 +276,27 @@ mod tests {
     fn only_the_newest_user_events_of_each_name_are_reported() {
         let mut coalescer = Coalescer::default();
         for event in [user("a", 2, 1, true), user("a", 1, 2, true), user("b", 1, 3, true), user("a", 2, 4, true)] {
-            assert_eq!(coalescer.take(at(0), event), None);
+            assert_eq!(coalescer.delay(at(0), event), None);
         }
         assert_eq!(reported(&coalescer.due(at(1000))), ["a 2 [1]", "a 2 [4]", "b 1 [3]"]);
-        assert_eq!(coalescer.take(at(1000), user("a", 3, 5, true)), None);
+        assert_eq!(coalescer.delay(at(1000), user("a", 3, 5, true)), None);
         assert_eq!(reported(&coalescer.due(at(2000))), ["a 3 [5]"]);
     }
 
     #[test]
     fn events_that_are_not_coalesced_are_reported_at_once() {
         let mut coalescer = Coalescer::default();
-        assert_eq!(coalescer.take(at(0), user("a", 1, 1, false)), Some(user("a", 1, 1, false)));
+        assert_eq!(coalescer.delay(at(0), user("a", 1, 1, false)), Some(user("a", 1, 1, false)));
         let query =
             Event::Query { key: 1, until: at(1), ltime: 1, name: "q".into(), payload: vec![], from: "a".into() };
-        assert_eq!(coalescer.take(at(0), query.clone()), Some(query));
+        assert_eq!(coalescer.delay(at(0), query.clone()), Some(query));
         assert_eq!(coalescer.deadline(), None);
     }
 
     #[test]
     fn delayed_events_are_bounded() {
         let mut coalescer = Coalescer::default();
-        (0..=MAX_DELAYED_EVENTS).for_each(|n| assert_eq!(coalescer.take(at(1), user("a", 1, n as u8, true)), None));
+        (0..=MAX_DELAYED_EVENTS).for_each(|n| assert_eq!(coalescer.delay(at(1), user("a", 1, n as u8, true)), None));
         assert_eq!(coalescer.deadline(), Some(at(1)));
         assert_eq!(coalescer.due(at(1)).len(), MAX_DELAYED_EVENTS + 1);
     }
@@ -303,8 +304,8 @@ mod tests {
     #[test]
     fn flush_returns_all_delayed_events() {
         let mut coalescer = Coalescer::default();
-        assert_eq!(coalescer.take(at(0), member("a", MemberEventKind::Join)), None);
-        assert_eq!(coalescer.take(at(0), user("a", 1, 1, true)), None);
+        assert_eq!(coalescer.delay(at(0), member("a", MemberEventKind::Join)), None);
+        assert_eq!(coalescer.delay(at(0), user("a", 1, 1, true)), None);
         assert_eq!(reported(&coalescer.flush()), ["member-join a", "a 1 [1]"]);
         assert_eq!(coalescer.deadline(), None);
         assert_eq!(coalescer.flush().len(), 0);

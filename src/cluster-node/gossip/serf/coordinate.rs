@@ -94,7 +94,8 @@ impl Coordinate {
 
     /// The estimated round-trip time to `other` in microseconds; `None` if it is not a valid duration.
     pub fn round_trip(&self, other: &Coordinate) -> Option<u64> {
-        u64::try_from(Duration::try_from_secs_f64(self.distance(other)).ok()?.as_micros()).ok()
+        let round_trip = Duration::try_from_secs_f64(self.distance(other)).ok()?;
+        u64::try_from(round_trip.as_micros()).ok()
     }
 
     /// Returns this coordinate, moved away from `other` by `force` seconds; towards it if `force` is negative.

@@ -98,8 +98,9 @@ impl Delegate for Serf {
         if !self.config.coordinates || payload.is_empty() || self.members.get(node).is_none() {
             return;
         }
-        let decoded = Payload::decode(payload).ok().and_then(|payload| Coordinate::try_from(&payload).ok());
-        if let Some(coordinate) = decoded {
+        if let Ok(decoded) = Payload::decode(payload)
+            && let Ok(coordinate) = Coordinate::try_from(&decoded)
+        {
             let is_accepted = self.vivaldi.learn(node, &coordinate, rtt, &mut self.rng);
             if is_accepted {
                 self.members.change(node, |entry| entry.coordinate = Some(coordinate));

@@ -15,6 +15,13 @@ impl Default for Clock {
 }
 
 impl Clock {
+    /// A new clock that has [followed](Clock::follow) `time`.
+    pub fn after(time: u64) -> Clock {
+        let mut clock = Clock::default();
+        clock.follow(time);
+        clock
+    }
+
     /// The time of the next event on this node.
     pub fn time(self) -> u64 {
         self.0

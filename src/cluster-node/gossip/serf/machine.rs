@@ -98,14 +98,9 @@ impl Serf {
         rejoin.retain(|(name, _)| *name != config.name);
         shuffle(rng, &mut rejoin);
 
-        let clock_after = |time: u64| {
-            let mut clock = Clock::default();
-            clock.follow(time);
-            clock
-        };
-        let clock = clock_after(past.clock);
-        let event_clock = clock_after(past.event_clock);
-        let query_clock = clock_after(past.query_clock);
+        let clock = Clock::after(past.clock);
+        let event_clock = Clock::after(past.event_clock);
+        let query_clock = Clock::after(past.query_clock);
 
         let mut events = Ring::new(MAX_RECENT_EVENT_BYTES);
         let mut queries = Ring::new(MAX_RECENT_QUERIES);
@@ -266,7 +261,7 @@ impl Serf {
     /// Passes the member Lamport clock to the snapshot writer.
     pub(super) fn record_clock(&mut self, now: Time) {
         if let Some(snapshot) = &mut self.snapshot {
-            snapshot.due(now, self.clock.time());
+            snapshot.record_clock_if_due(now, self.clock.time());
             snapshot.clock_advanced(now, self.clock.time());
         }
     }
@@ -285,7 +280,7 @@ impl Serf {
     /// Reports an event to handlers and clients, possibly after a delay.
     pub(super) fn emit(&mut self, now: Time, event: Event) {
         let passed = match &mut self.coalescer {
-            Some(coalescer) => coalescer.take(now, event),
+            Some(coalescer) => coalescer.delay(now, event),
             None => Some(event),
         };
         self.out.extend(passed.map(Output::Event));

@@ -8,34 +8,37 @@ use crate::wire::serf::{JoinIntent, LeaveIntent, PastEvent, Ring, SerfMessage, S
 use crate::{Name, wire};
 use base::Time;
 
+/// The Lamport time that a push/pull sends for a member. The other node treats it as that of a join intent. For a
+/// leaving member it would then ignore the leave intent, which has the same time and may still be on its way. So a
+/// leaving member's time is lowered by one.
+fn join_time(entry: &MemberEntry) -> u64 {
+    match entry.member.status {
+        Status::Leaving => entry.status_ltime.saturating_sub(1),
+        _ => entry.status_ltime,
+    }
+}
+
 impl Serf {
     /// Encodes this node's state.
     pub(super) fn state(&self) -> Vec<u8> {
-        let slot = |(ltime, events): (u64, &std::collections::BTreeSet<(Name, Vec<u8>)>)| Slot {
-            ltime,
-            events: events
-                .iter()
-                .map(|(name, payload)| PastEvent { name: name.clone(), payload: payload.clone() })
-                .collect(),
-        };
-
         // Older events are omitted: the other node would refuse them with a warning at each push/pull.
         let oldest = self.event_clock.time().saturating_sub(SLOT_COUNT as u64);
+        let mut slots = Vec::new();
+        for (ltime, events) in self.events.slots().flatten() {
+            if ltime >= oldest {
+                let events = events.iter().cloned().map(|(name, payload)| PastEvent { name, payload }).collect();
+                slots.push(Slot { ltime, events });
+            }
+        }
+
         let left = self.members.iter().filter(|(_, entry)| entry.member.status == Status::Left);
-        // The other node treats each member's time as that of a join intent. For a leaving member it would then ignore
-        // the leave intent, which has the same time and may still be on its way. So a leaving member's time is lowered
-        // by one.
-        let join_time = |entry: &MemberEntry| match entry.member.status {
-            Status::Leaving => entry.status_ltime.saturating_sub(1),
-            _ => entry.status_ltime,
-        };
 
         let state = UserState {
             ltime: self.clock.time(),
             status_ltimes: self.members.iter().map(|(name, entry)| (name.clone(), join_time(entry))).collect(),
             left: left.map(|(name, _)| name.clone()).collect(),
             event_ltime: self.event_clock.time(),
-            events: Ring(self.events.slots().flatten().filter(|(time, _)| *time >= oldest).map(slot).collect()),
+            events: Ring(slots),
             query_ltime: self.query_clock.time(),
         };
         SerfMessage::State(state).encode()

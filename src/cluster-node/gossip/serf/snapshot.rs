@@ -57,26 +57,29 @@ impl SnapshotState {
 
     /// Applies one line of the file.
     fn apply(&mut self, line: &[u8], rejoin: bool) {
-        let number = |bytes: &[u8]| std::str::from_utf8(bytes).ok().and_then(|text| text.parse::<u64>().ok());
         if let Some(rest) = line.strip_prefix(b"alive: ") {
             // The address follows the last space: a name may have spaces.
             let mut parts = rest.rsplitn(2, |byte| *byte == b' ');
-            let address = parts.next().and_then(|bytes| std::str::from_utf8(bytes).ok()?.parse().ok());
+            let address = parts.next().and_then(parse::<SocketAddr>);
             if let (Some(address), Some(name)) = (address, parts.next()) {
                 self.alive.insert(name.into(), address);
             }
         } else if let Some(name) = line.strip_prefix(b"not-alive: ") {
             self.alive.remove(&Name::from(name));
-        } else if let Some(time) = line.strip_prefix(b"clock: ").and_then(number) {
+        } else if let Some(time) = line.strip_prefix(b"clock: ").and_then(parse::<u64>) {
             self.clock = time;
-        } else if let Some(time) = line.strip_prefix(b"event-clock: ").and_then(number) {
+        } else if let Some(time) = line.strip_prefix(b"event-clock: ").and_then(parse::<u64>) {
             self.event_clock = time;
-        } else if let Some(time) = line.strip_prefix(b"query-clock: ").and_then(number) {
+        } else if let Some(time) = line.strip_prefix(b"query-clock: ").and_then(parse::<u64>) {
             self.query_clock = time;
         } else if line == b"leave" && !rejoin {
             *self = SnapshotState { length: self.length, ..SnapshotState::default() };
         }
     }
+}
+
+fn parse<T: std::str::FromStr>(bytes: &[u8]) -> Option<T> {
+    std::str::from_utf8(bytes).ok()?.parse().ok()
 }
 
 /// Creates the records of the snapshot file.
@@ -143,14 +146,14 @@ impl SnapshotWriter {
     }
 
     /// Records the member clock if that is due.
-    pub fn due(&mut self, now: Time, clock: u64) {
+    pub fn record_clock_if_due(&mut self, now: Time, clock: u64) {
         if self.clock_due.is_some_and(|clock_due| clock_due <= now) {
             self.clock_due = None;
             self.record_member_clock(clock);
         }
     }
 
-    /// When to call [`SnapshotWriter::due`]; `None` if no record is scheduled.
+    /// When to call [`SnapshotWriter::record_clock_if_due`]; `None` if no record is scheduled.
     pub fn deadline(&self) -> Option<Time> {
         self.clock_due
     }
@@ -192,8 +195,8 @@ impl SnapshotWriter {
         }
 
         let estimated_length = BYTES_PER_MEMBER * self.state.alive.len();
-        let max_length = MIN_COMPACTION_BYTES.max(COMPACTION_FACTOR * estimated_length.max(self.compacted_length));
-        if self.state.length > max_length {
+        let needed_length = estimated_length.max(self.compacted_length);
+        if self.state.length > MIN_COMPACTION_BYTES && self.state.length > COMPACTION_FACTOR * needed_length {
             let text = self.compacted();
             self.state.length = text.len();
             self.compacted_length = text.len();
@@ -292,9 +295,9 @@ mod tests {
         snapshot.clock_advanced(at(400), 9);
         assert_eq!(snapshot.deadline(), Some(at(500)));
 
-        snapshot.due(at(499), 9);
+        snapshot.record_clock_if_due(at(499), 9);
         assert_eq!(snapshot.take(), []);
-        snapshot.due(at(500), 9);
+        snapshot.record_clock_if_due(at(500), 9);
         assert_eq!(text(&snapshot.take()).as_str(), "clock: 8\n");
         assert_eq!(snapshot.deadline(), None);
     }

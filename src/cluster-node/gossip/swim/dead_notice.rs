@@ -68,11 +68,18 @@ impl DeadNotices {
     /// still dead.
     fn sample<'a>(&self, count: usize, table: &'a MemberTable, rng: &mut dyn Rng) -> Vec<&'a Member> {
         let first = if self.failed.len() > count { rng.below(self.failed.len()) } else { 0 };
-        let all = self.failed.iter().cycle().skip(first).take(count.min(self.failed.len()));
-        let if_still_dead = |(since, slot): &(Time, Slot)| {
-            table.get(*slot).filter(|member| member.state == State::Dead && member.since == *since)
-        };
-        all.filter_map(if_still_dead).collect()
+        let wrapping_around = self.failed.iter().cycle().skip(first);
+
+        let mut still_dead = Vec::new();
+        for (since, slot) in wrapping_around.take(count.min(self.failed.len())) {
+            if let Some(member) = table.get(*slot)
+                && member.state == State::Dead
+                && member.since == *since
+            {
+                still_dead.push(member);
+            }
+        }
+        still_dead
     }
 
     /// Counts a correction. Returns false if there were too many in this interval.
@@ -100,7 +107,10 @@ impl Swim {
         let probability = (NOTICES_PER_INTERVAL / self.table.len_without_left() as f64).min(1.0);
         let wanted = self.dead_notices.failed.len() as f64 * probability;
         // Round up or down at random, so that the mean is `wanted`.
-        let count = wanted as usize + usize::from(cx.rng.fraction() < wanted.fract());
+        let mut count = wanted as usize;
+        if cx.rng.fraction() < wanted.fract() {
+            count += 1;
+        }
 
         let from = self.my_name();
         let mut sends = Vec::new();
@@ -305,12 +315,15 @@ mod tests {
 
         fixture.receive_from(elsewhere, ping("b"));
         let answer = fixture.sent();
-        assert!(matches!(&answer[..], [(to, ack), (there, notice)] if *to == elsewhere && *there == elsewhere
-            && matches!(ack[..], [Message::Ack(_)]) && notice[..] == [dead("b", 1, "me")]));
+        let [(ack_to, ack), (notice_to, notice)] = &answer[..] else { panic!("{answer:?}") };
+        assert_eq!(*ack_to, elsewhere);
+        assert!(matches!(ack[..], [Message::Ack(_)]), "{ack:?}");
+        assert_eq!(*notice_to, elsewhere);
+        assert_eq!(*notice, [dead("b", 1, "me")]);
 
         for other in ["c", "x"] {
             fixture.receive_from(elsewhere, ping(other));
-            assert_eq!(fixture.sent().len(), 1, "the answer alone");
+            assert_eq!(fixture.sent().len(), 1, "only the ack is sent");
         }
     }
 

@@ -5,11 +5,12 @@ use std::net::SocketAddr;
 use super::broadcast::{Ticket, memberlist_retransmit_limit, retransmit_limit};
 use super::event::Action;
 use super::machine::{Context, Swim};
-use super::member::State;
+use super::member::{Member, State};
 use crate::Name;
 use crate::wire::crypt::ENCRYPTION_OVERHEAD_BYTES;
 use crate::wire::message::{Message, kind};
 use crate::wire::packet::{COMPOUND_OVERHEAD_BYTES, MAX_PACKET_BYTES, PART_OVERHEAD_BYTES};
+use base::Time;
 
 /// Above this queue length, messages that were sent at least once are dropped, as in Serf. With 4096 members, sending
 /// 4096 messages once takes 10 s and a suspicion lasts 14 s, so a longer queue would hold stale messages.
@@ -28,15 +29,8 @@ impl Swim {
         }
 
         let now = cx.now;
-        let profile = self.config.profile;
-        let receives_gossip = |state, since| match state {
-            State::Alive | State::Suspect => true,
-            State::Dead => now.since(since) <= profile.gossip_to_the_dead,
-            State::Left => false,
-        };
-
-        let receivers =
-            self.table.pick(profile.gossip_nodes, cx.rng, |_, member| receives_gossip(member.state, member.since));
+        let gossip_nodes = self.config.profile.gossip_nodes;
+        let receivers = self.table.pick(gossip_nodes, cx.rng, |_, member| self.receives_gossip(now, member));
         for slot in receivers {
             let Some(member) = self.table.get(slot) else { continue };
             let to = self.route(member);
@@ -49,6 +43,14 @@ impl Swim {
             if let Some(to) = to {
                 self.send(to, Some(node_pmax), parts);
             }
+        }
+    }
+
+    fn receives_gossip(&self, now: Time, member: &Member) -> bool {
+        match member.state {
+            State::Alive | State::Suspect => true,
+            State::Dead => now.since(member.since) <= self.config.profile.gossip_to_the_dead,
+            State::Left => false,
         }
     }
 
@@ -74,10 +76,6 @@ impl Swim {
     /// congestion, broadcasts are rate-limited and are sent fewer times. A leaving node ignores congestion, because its
     /// process is about to exit.
     pub(super) fn fill(&mut self, cx: &mut Context, mut parts: Vec<Vec<u8>>) -> Vec<Vec<u8>> {
-        let overhead = COMPOUND_OVERHEAD_BYTES + if self.config.encrypted { ENCRYPTION_OVERHEAD_BYTES } else { 0 };
-        let used =
-            |parts: &[Vec<u8>]| overhead + parts.iter().map(|part| PART_OVERHEAD_BYTES + part.len()).sum::<usize>();
-
         let is_congested = self.congestion.is_detected(cx.now) && !self.is_leaving() && !cx.delegate.is_leaving();
         if is_congested && self.congestion.is_over_budget(cx.now) {
             return parts;
@@ -87,13 +85,13 @@ impl Swim {
         if is_congested {
             limit = (limit * CONGESTED_RETRANSMIT_PERCENT).div_ceil(100);
         }
-        let bytes_without_broadcasts = used(&parts);
+        let bytes_without_broadcasts = self.datagram_bytes(&parts);
 
         let reserved = if cx.delegate.is_leaving() { LEAVE_INTENT_BYTES } else { 0 };
-        let max_bytes = MAX_PACKET_BYTES.saturating_sub(used(&parts) + reserved);
+        let max_bytes = MAX_PACKET_BYTES.saturating_sub(self.datagram_bytes(&parts) + reserved);
         parts.extend(self.queue.take(PART_OVERHEAD_BYTES, max_bytes, limit));
 
-        let max_bytes = MAX_PACKET_BYTES.saturating_sub(used(&parts));
+        let max_bytes = MAX_PACKET_BYTES.saturating_sub(self.datagram_bytes(&parts));
         // Each message of the delegate needs one more byte, for the type `USER`.
         if max_bytes > PART_OVERHEAD_BYTES + 1 {
             let queued = cx.delegate.broadcasts(PART_OVERHEAD_BYTES + 1, max_bytes);
@@ -101,8 +99,16 @@ impl Swim {
             parts.extend(messages.map(|message| [&[kind::USER], message.as_slice()].concat()));
         }
 
-        self.congestion.count_sent(cx.now, used(&parts) - bytes_without_broadcasts);
+        let broadcast_bytes = self.datagram_bytes(&parts) - bytes_without_broadcasts;
+        self.congestion.count_sent(cx.now, broadcast_bytes);
         parts
+    }
+
+    /// The size of a datagram with these messages, before compression.
+    fn datagram_bytes(&self, parts: &[Vec<u8>]) -> usize {
+        let encryption_bytes = if self.config.encrypted { ENCRYPTION_OVERHEAD_BYTES } else { 0 };
+        let part_bytes: usize = parts.iter().map(|part| PART_OVERHEAD_BYTES + part.len()).sum();
+        COMPOUND_OVERHEAD_BYTES + encryption_bytes + part_bytes
     }
 
     /// Whether a broadcast was sent often enough to have reached most members.
@@ -168,7 +174,7 @@ mod tests {
             times += sent.len();
         }
 
-        assert_eq!(times, 12, "4 x 3");
+        assert_eq!(times, 12, "three times the retransmit multiplier of 4");
         // Afterwards only probes are due.
         assert!(fixture.deadline().is_some_and(|at| at >= fixture.swim.probe_at));
     }
@@ -180,7 +186,7 @@ mod tests {
             fixture.swim.broadcast(&Name::from(number.to_string().as_str()), &dead("x", 1, "y"));
         };
         (0..MAX_QUEUE_DEPTH + 50).for_each(|number| enqueue(&mut fixture, number));
-        assert_eq!(fixture.swim.queue.len(), MAX_QUEUE_DEPTH + 50, "no member was told any of it");
+        assert_eq!(fixture.swim.queue.len(), MAX_QUEUE_DEPTH + 50, "unsent broadcasts are kept");
         let sent: usize = (0..2).flat_map(|_| sizes(&gossip(&mut fixture))).sum();
         assert!(sent > 2000, "only {sent} bytes were sent; a broadcast has 31");
         enqueue(&mut fixture, MAX_QUEUE_DEPTH + 50);

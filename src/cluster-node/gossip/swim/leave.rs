@@ -104,10 +104,9 @@ mod tests {
         }
 
         assert_eq!(times, 12);
-        assert!(
-            departure.is_some_and(|(after, disseminated)| disseminated && after <= Duration::from_millis(600)),
-            "{departure:?}"
-        );
+        let (after, disseminated) = departure.expect("the node has left");
+        assert!(disseminated);
+        assert!(after <= Duration::from_millis(600), "{after:?}");
     }
 
     #[test]
@@ -149,7 +148,7 @@ mod tests {
     fn a_leaving_node_does_not_refute_accusations() {
         let mut fixture = Fixture::among(&["b"]);
         fixture.handle(Event::Leave { within: TIMEOUT });
-        let me = fixture.swim.me().map(|me| me.addr.clone()).expect("it knows");
+        let me = fixture.swim.me().map(|me| me.addr.clone()).expect("this node");
         fixture.receive(suspect("me", 9, "b"));
         fixture.receive(dead("me", 9, "b"));
         fixture.receive(Message::Alive(Alive { node: "me".into(), addr: me, ..alive("b", 9) }));

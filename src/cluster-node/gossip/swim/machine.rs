@@ -184,10 +184,18 @@ impl Swim {
         };
         let gossip = (has_peers && has_broadcasts).then_some(self.gossip_at);
         let push_pull = (self.table.present_others() > 0).then_some(self.push_pull_at);
-        let dead_notices = self.dead_notices.deadline();
-        let departures = [self.leave_state.deadline(), self.relocation.deadline()];
-        let others = [self.suspicions.deadline(), self.relays.deadline(), dead_notices];
-        [probe, gossip, push_pull].into_iter().chain(others).chain(departures).flatten().min()
+
+        let deadlines = [
+            probe,
+            gossip,
+            push_pull,
+            self.suspicions.deadline(),
+            self.relays.deadline(),
+            self.dead_notices.deadline(),
+            self.leave_state.deadline(),
+            self.relocation.deadline(),
+        ];
+        deadlines.into_iter().flatten().min()
     }
 
     /// Adds members as alive, without broadcasts or notices. Simulations use this to set up large clusters.
@@ -220,8 +228,10 @@ impl Swim {
     /// Where packets for the node `name` at `address` are sent. The detour of the member `name` applies only if the
     /// member has that address. Otherwise the node is a different one with the same name.
     pub(super) fn route_to(&self, name: Option<&Name>, address: SocketAddr) -> SocketAddr {
-        let member = name.and_then(|name| self.member(name)).filter(|member| member.socket() == Some(address));
-        member.and_then(|member| self.route(member)).unwrap_or(address)
+        match name.and_then(|name| self.member(name)) {
+            Some(member) if member.socket() == Some(address) => self.detours.route(&member.name, address),
+            _ => address,
+        }
     }
 
     pub fn member(&self, name: &Name) -> Option<&Member> {

@@ -28,6 +28,16 @@ pub(super) struct Retention<'a> {
     pub is_listed: &'a dyn Fn(&Name) -> bool,
 }
 
+impl Retention<'_> {
+    fn has_expired(&self, now: Time, member: &Member) -> bool {
+        match member.state {
+            State::Alive | State::Suspect => false,
+            State::Left if (self.is_listed)(&member.name) => now.since(member.since) > self.left,
+            State::Dead | State::Left => now.since(member.since) > self.dead,
+        }
+    }
+}
+
 #[derive(Clone, Debug)]
 pub(super) struct MemberTable {
     slots: Vec<Option<Member>>,
@@ -48,7 +58,7 @@ impl MemberTable {
     /// Creates a table with only this node, limited to `capacity` members.
     pub fn new(me: Member, capacity: usize) -> MemberTable {
         let names = HashMap::from([(me.name.clone(), ME)]);
-        let present = usize::from(!me.state.is_gone());
+        let present = if me.state.is_gone() { 0 } else { 1 };
         MemberTable {
             slots: vec![Some(me)],
             free: Vec::new(),
@@ -75,7 +85,7 @@ impl MemberTable {
     /// Number of other members that are alive or suspected.
     pub fn present_others(&self) -> usize {
         let is_self_present = self.get(ME).is_some_and(|me| !me.state.is_gone());
-        self.present.saturating_sub(usize::from(is_self_present))
+        if is_self_present { self.present.saturating_sub(1) } else { self.present }
     }
 
     /// The index of a member, by name.
@@ -89,14 +99,28 @@ impl MemberTable {
 
     /// Changes a member, and updates the counts.
     pub fn change(&mut self, slot: Slot, change: impl FnOnce(&mut Member)) {
-        if let Some(Some(member)) = self.slots.get_mut(slot.0 as usize) {
-            let before = member.state;
-            change(member);
-            let after = member.state;
-            self.present = self.present + usize::from(!after.is_gone()) - usize::from(!before.is_gone());
-            if slot != ME {
-                self.left = self.left + usize::from(after == State::Left) - usize::from(before == State::Left);
-            }
+        let Some(Some(member)) = self.slots.get_mut(slot.0 as usize) else { return };
+        let before = member.state;
+        change(member);
+        let after = member.state;
+
+        self.add_to_counts(slot, after);
+        self.remove_from_counts(slot, before);
+    }
+
+    fn add_to_counts(&mut self, slot: Slot, state: State) {
+        match state {
+            State::Alive | State::Suspect => self.present += 1,
+            State::Left if slot != ME => self.left += 1,
+            State::Left | State::Dead => {}
+        }
+    }
+
+    fn remove_from_counts(&mut self, slot: Slot, state: State) {
+        match state {
+            State::Alive | State::Suspect => self.present -= 1,
+            State::Left if slot != ME => self.left -= 1,
+            State::Left | State::Dead => {}
         }
     }
 
@@ -110,8 +134,6 @@ impl MemberTable {
             return None;
         }
 
-        self.present += usize::from(!member.state.is_gone());
-        self.left += usize::from(member.state == State::Left);
         let name = member.name.clone();
 
         let slot = match self.free.pop() {
@@ -121,6 +143,7 @@ impl MemberTable {
                 Slot(self.slots.len() as u32 - 1)
             }
         };
+        self.add_to_counts(slot, member.state);
         if let Some(entry) = self.slots.get_mut(slot.0 as usize) {
             *entry = Some(member);
         }
@@ -150,19 +173,16 @@ impl MemberTable {
         let MemberTable { slots, free, names, ring, left, .. } = self;
         ring.retain(|slot| {
             let Some(entry) = slots.get_mut(slot.0 as usize) else { return false };
-            let is_expired = |member: &Member| match member.state {
-                State::Alive | State::Suspect => false,
-                State::Left if (keep.is_listed)(&member.name) => now.since(member.since) > keep.left,
-                State::Dead | State::Left => now.since(member.since) > keep.dead,
-            };
-
-            if *slot == ME || !entry.as_ref().is_some_and(is_expired) {
+            let is_expired = *slot != ME && entry.as_ref().is_some_and(|member| keep.has_expired(now, member));
+            if !is_expired {
                 return true;
             }
 
             if let Some(member) = entry.take() {
                 names.remove(&member.name);
-                *left -= usize::from(member.state == State::Left);
+                if member.state == State::Left {
+                    *left -= 1;
+                }
             }
             free.push(*slot);
             false

@@ -86,8 +86,8 @@ impl Profile {
         if nodes <= 32 {
             return self.push_pull_interval;
         }
-        // ceil(log2(nodes)) - log2(32)
-        let doublings = (nodes - 1).ilog2() + 1 - 5;
+        let log2_rounded_up = (nodes - 1).ilog2() + 1;
+        let doublings = log2_rounded_up - 32_u32.ilog2();
         self.push_pull_interval * (doublings + 1)
     }
 
@@ -98,7 +98,7 @@ impl Profile {
 
     /// The duration of a suspicion that enough members have confirmed, in a cluster of `nodes`.
     pub fn suspicion_min(&self, nodes: usize) -> Duration {
-        let scale = (nodes.max(1) as f64).log10().max(1.0);
+        let scale = if nodes <= 10 { 1.0 } else { (nodes as f64).log10() };
         // As in memberlist, the scale is cut to three decimal places.
         let scale_thousandths = (scale * 1000.0) as u32;
         self.probe_interval * self.suspicion_multiplier * scale_thousandths / 1000

@@ -170,7 +170,7 @@ mod tests {
         use crate::wire::push_pull::State::{Alive, Dead, Left, Suspect};
         for (state, incarnation) in [(Alive, 5), (Dead, 3), (Suspect, 3), (Left, 3)] {
             let mut fixture = Fixture::among(&["b"]);
-            let addr = fixture.swim.me().map(|me| me.addr.clone()).expect("it knows");
+            let addr = fixture.swim.me().map(|me| me.addr.clone()).expect("this node");
             let me = NodeState { name: "me".into(), addr, ..node("b", incarnation, state) };
             assert_eq!(merge(&mut fixture, vec![me]), Ok(()));
             assert_eq!(fixture.state("me"), Some((State::Alive, incarnation + 1)));
@@ -224,7 +224,10 @@ mod tests {
             .collect();
 
         assert!(exchanges.len() >= 4);
-        assert!(exchanges.iter().all(|(_, to, node)| *to == address_of("b") && **node == "b".into()));
+        for (_, to, node) in &exchanges {
+            assert_eq!(*to, address_of("b"));
+            assert_eq!(**node, "b".into());
+        }
         assert!(exchanges.windows(2).all(|pair| pair[1].0.since(pair[0].0) == LAN.push_pull_interval));
     }
 }

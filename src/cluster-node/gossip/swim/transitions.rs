@@ -94,7 +94,7 @@ impl Swim {
         let known = slot.and_then(|slot| Some((slot, self.table.get(slot)?.clone())));
         let before = known.as_ref().map(|(_, member)| member.incarnation);
         if let Some(why) = unusable(&alive, before) {
-            return self.warn(Warning::Unusable { node: short(&alive.node), why });
+            return self.warn(Warning::Unusable { node: truncated(&alive.node), why });
         }
         if self.config.validate_names && !alive.node.is_host_name() {
             return self.warn(Warning::Unusable { node: alive.node, why: "its name is not a host name" });
@@ -242,6 +242,7 @@ impl Swim {
         let nodes = self.table.len_without_left();
         let min = profile.suspicion_min(nodes);
         let max = profile.suspicion_max(nodes);
+        // The name from the table is equal to the received one, but needs no memory of its own.
         let accuser = self.member(&suspect.from).map_or_else(|| suspect.from.clone(), |member| member.name.clone());
         let suspicion = Suspicion::new(accuser, profile.confirmations(nodes), min, max, cx.now);
         self.suspicions.start(slot, suspicion);
@@ -364,7 +365,10 @@ impl Swim {
     /// Whether an accusation can be refuted: its names are not too long, and its incarnation is not too high.
     fn validate_accusation(&mut self, incarnation: u32, node: &Name, from: &Name) -> bool {
         if node.bytes().len() > MAX_NAME_BYTES || from.bytes().len() > MAX_NAME_BYTES {
-            self.warn(Warning::Unusable { node: short(node), why: "its name, or that of its accuser, is too long" });
+            self.warn(Warning::Unusable {
+                node: truncated(node),
+                why: "its name, or that of its accuser, is too long",
+            });
             return false;
         }
         // The limit keeps a forged accusation from locking a node out: the node's refutation would need an incarnation
@@ -387,16 +391,19 @@ fn is_implausible(incarnation: u32, before: Option<u32>) -> bool {
 }
 
 /// The name, truncated to [`MAX_NAME_BYTES`].
-fn short(name: &Name) -> Name {
+fn truncated(name: &Name) -> Name {
     Name::from(name.bytes().get(..MAX_NAME_BYTES).unwrap_or(name.bytes()))
+}
+
+fn is_not_unicast(ip: IpAddr) -> bool {
+    match ip {
+        IpAddr::V4(ip) => ip.is_unspecified() || ip.is_multicast() || ip.is_broadcast(),
+        IpAddr::V6(ip) => ip.is_unspecified() || ip.is_multicast(),
+    }
 }
 
 /// The reason to ignore an alive message, if there is one; `before` is the node's known incarnation.
 fn unusable(alive: &Alive, before: Option<u32>) -> Option<&'static str> {
-    let is_not_unicast = |ip: IpAddr| match ip {
-        IpAddr::V4(ip) => ip.is_unspecified() || ip.is_multicast() || ip.is_broadcast(),
-        IpAddr::V6(ip) => ip.is_unspecified() || ip.is_multicast(),
-    };
     if alive.node.is_empty() {
         Some("it has no name")
     } else if alive.node.bytes().len() > MAX_NAME_BYTES {
@@ -458,7 +465,7 @@ mod tests {
         let mut fixture = Fixture::among(&[]);
         let mapped = Addr([&[0; 10][..], &[0xff, 0xff, 10, 9, 8, 7]].concat());
         fixture.receive(Message::Alive(Alive { addr: mapped.clone(), ..alive("b", 1) }));
-        let Some(Message::Alive(forwarded)) = fixture.queued().pop() else { panic!("it is told on") };
+        let Some(Message::Alive(forwarded)) = fixture.queued().pop() else { panic!("no alive message is queued") };
         assert_eq!(forwarded.addr, mapped);
         // The same address in its IPv4 form counts as a different one.
         fixture.receive(Message::Alive(Alive { addr: Addr(vec![10, 9, 8, 7]), ..alive("b", 2) }));
@@ -475,7 +482,7 @@ mod tests {
             assert_eq!(fixture.notices().len(), notices, "{incarnation}");
         }
         assert_eq!(fixture.state("b"), Some((State::Alive, 3)));
-        let Some(Message::Alive(forwarded)) = fixture.queued().pop() else { panic!("it is told on") };
+        let Some(Message::Alive(forwarded)) = fixture.queued().pop() else { panic!("no alive message is queued") };
         assert_eq!(forwarded.incarnation, 3);
         assert_eq!(forwarded.meta, b"new".to_vec());
     }
@@ -531,7 +538,7 @@ mod tests {
 
         // The versions of a known member stay.
         fixture.receive(Message::Alive(Alive { vsn: Vec::new(), ..alive("b", 2) }));
-        let Some(Message::Alive(forwarded)) = fixture.queued().pop() else { panic!("it is told on") };
+        let Some(Message::Alive(forwarded)) = fixture.queued().pop() else { panic!("no alive message is queued") };
         assert_eq!(forwarded.incarnation, 2);
         assert_eq!(forwarded.vsn, VSN.to_vec());
 
@@ -605,10 +612,13 @@ mod tests {
             fixture.receive(message.clone());
             assert_eq!(fixture.state("me"), Some((State::Alive, incarnation.unwrap_or(1))), "{message:?}");
 
-            let refutations: Vec<_> =
-                incarnation.map(|incarnation| Message::Alive(mine(incarnation, b"mine"))).into_iter().collect();
-            assert_eq!(fixture.queued(), refutations);
-            assert_eq!(fixture.swim.health_score(), u32::from(incarnation.is_some()));
+            if let Some(incarnation) = incarnation {
+                assert_eq!(fixture.queued(), [Message::Alive(mine(incarnation, b"mine"))]);
+                assert_eq!(fixture.swim.health_score(), 1);
+            } else {
+                assert_eq!(fixture.queued(), []);
+                assert_eq!(fixture.swim.health_score(), 0);
+            }
             assert_eq!(fixture.notices(), []);
         }
     }

@@ -247,7 +247,10 @@ impl Keyring {
             return None;
         }
         // The first key that fits decrypts `body` in place.
-        self.keys.iter().find(|(_, cipher)| cipher.decrypt(*nonce, aad, body, *tag))?;
+        let is_decrypted = self.keys.iter().any(|(_, cipher)| cipher.decrypt(*nonce, aad, body, *tag));
+        if !is_decrypted {
+            return None;
+        }
         if *version == Version::Plain as u8 {
             return Some(body.len());
         }

@@ -89,14 +89,17 @@ pub struct PingSource {
 }
 
 impl PingSource {
-    /// Returns the fields to encode. Those that are zero are left out.
-    fn fields(source: Option<&PingSource>) -> impl Iterator<Item = (&str, &dyn Pack)> {
-        source.into_iter().flat_map(|source| {
-            let addr = (!source.addr.0.is_empty()).then_some(("SourceAddr", &source.addr as &dyn Pack));
-            let node = (!source.node.is_empty()).then_some(("SourceNode", &source.node as &dyn Pack));
-            let port = (source.port != 0).then_some(("SourcePort", &source.port as &dyn Pack));
-            [addr, node, port].into_iter().flatten()
-        })
+    /// Adds the fields to encode. Those that are zero are left out.
+    fn add_fields<'a>(&'a self, fields: &mut Vec<(&str, &'a dyn Pack)>) {
+        if !self.addr.0.is_empty() {
+            fields.push(("SourceAddr", &self.addr));
+        }
+        if !self.node.is_empty() {
+            fields.push(("SourceNode", &self.node));
+        }
+        if self.port != 0 {
+            fields.push(("SourcePort", &self.port));
+        }
     }
 
     /// Decodes the field `name` into `source`.
@@ -131,7 +134,9 @@ pub struct Ping {
 impl Pack for Ping {
     fn pack(&self, out: &mut Writer) {
         let mut fields: Vec<(&str, &dyn Pack)> = vec![("SeqNo", &self.seq), ("Node", &self.node)];
-        fields.extend(PingSource::fields(self.source.as_ref()));
+        if let Some(source) = &self.source {
+            source.add_fields(&mut fields);
+        }
         out.fields(&mut fields);
     }
 }
@@ -178,7 +183,9 @@ impl Pack for IndirectPing {
             ("Node", &self.node),
             ("Nack", &self.nack),
         ];
-        fields.extend(PingSource::fields(self.source.as_ref()));
+        if let Some(source) = &self.source {
+            source.add_fields(&mut fields);
+        }
         out.fields(&mut fields);
     }
 }
@@ -341,8 +348,8 @@ mod tests {
         let source = PingSource { addr: Addr(vec![127, 0, 0, 1]), port: 0, node: Name::default() };
         for source in [None, Some(source)] {
             let ping = Message::Ping(Ping { seq: 1, node: Name::from("b"), source: source.clone() });
-            // 0x82 begins a map of two fields. Of the source, only the address is added.
-            assert_eq!(ping.encode()[1], 0x82 + u8::from(source.is_some()));
+            // 0x82 begins a map of two fields, and 0x83 one of three. Of the source, only the address is added.
+            assert_eq!(ping.encode()[1], if source.is_some() { 0x83 } else { 0x82 });
             assert_eq!(Message::decode(&ping.encode()), Ok(ping));
             let indirect = Message::IndirectPing(IndirectPing { source, ..IndirectPing::default() });
             assert_eq!(Message::decode(&indirect.encode()), Ok(indirect));

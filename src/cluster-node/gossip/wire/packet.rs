@@ -56,9 +56,11 @@ fn compounds(parts: &[&[u8]]) -> Vec<Vec<u8>> {
 
 /// Adds the layers of a datagram: compression, a checksum and encryption.
 fn wrapped(mut bytes: Vec<u8>, pmax: Option<u8>, layers: &Layers<'_>, rng: &mut dyn Rng) -> Vec<u8> {
-    if layers.compress {
-        let smaller = lzw::compressed(&bytes).filter(|small| small.len() < bytes.len());
-        bytes = smaller.unwrap_or(bytes);
+    if layers.compress
+        && let Some(compressed) = lzw::compressed(&bytes)
+        && compressed.len() < bytes.len()
+    {
+        bytes = compressed;
     }
     if pmax.is_some_and(|pmax| pmax >= MIN_CHECKSUM_VERSION) {
         let sum = crc32fast::hash(&bytes).to_be_bytes();
@@ -160,8 +162,9 @@ impl Unpacking {
             self.broken(TRUNCATED);
             return Ok(());
         };
-        for length in lengths.chunks_exact(2) {
-            let length = length.iter().fold(0, |length, byte| length << 8 | usize::from(*byte));
+        let (lengths, _) = lengths.as_chunks::<2>();
+        for big_endian in lengths {
+            let length = usize::from(u16::from_be_bytes(*big_endian));
             let Some((part, rest)) = bodies.split_at_checked(length) else {
                 self.broken(TRUNCATED);
                 return Ok(());
@@ -218,8 +221,12 @@ mod tests {
     }
 
     fn compound(parts: &[&[u8]]) -> Vec<u8> {
-        let lengths = parts.iter().flat_map(|part| (part.len() as u16).to_be_bytes());
-        [kind::COMPOUND, parts.len() as u8].into_iter().chain(lengths).chain(parts.concat()).collect()
+        let mut bytes = vec![kind::COMPOUND, parts.len() as u8];
+        for part in parts {
+            bytes.extend((part.len() as u16).to_be_bytes());
+        }
+        bytes.extend(parts.concat());
+        bytes
     }
 
     #[test]

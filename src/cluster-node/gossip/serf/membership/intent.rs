@@ -39,7 +39,7 @@ impl Intents {
     /// Stores an intent if it is newer than the node's stored intent. Returns whether to rebroadcast it. An intent that
     /// does not fit into the table is not forwarded: this node would not recognise it when it returns, and it would
     /// circulate for ever.
-    pub fn take(&mut self, now: Time, node: &Name, kind: IntentKind, ltime: u64) -> bool {
+    pub fn store(&mut self, now: Time, node: &Name, kind: IntentKind, ltime: u64) -> bool {
         let full = self.by_node.len() >= self.capacity;
         match self.by_node.get_mut(node) {
             Some(known) if ltime <= known.ltime => return false,
@@ -77,10 +77,10 @@ mod tests {
     fn only_the_newest_intent_counts_and_only_once() {
         let mut intents = Intents::new(9);
         let node = "a".into();
-        assert!(intents.take(Time::ZERO, &node, IntentKind::Join, 0));
-        assert!(!intents.take(Time::ZERO, &node, IntentKind::Leave, 0));
-        assert!(intents.take(Time::ZERO, &node, IntentKind::Leave, 3));
-        assert!(!intents.take(Time::ZERO, &node, IntentKind::Join, 2));
+        assert!(intents.store(Time::ZERO, &node, IntentKind::Join, 0));
+        assert!(!intents.store(Time::ZERO, &node, IntentKind::Leave, 0));
+        assert!(intents.store(Time::ZERO, &node, IntentKind::Leave, 3));
+        assert!(!intents.store(Time::ZERO, &node, IntentKind::Join, 2));
         assert_eq!(intents.get(&node), Some((IntentKind::Leave, 3)));
         assert_eq!(intents.get(&"b".into()), None);
     }
@@ -88,7 +88,7 @@ mod tests {
     #[test]
     fn an_intent_is_kept_for_five_minutes() {
         let mut intents = Intents::new(9);
-        intents.take(Time::ZERO, &"a".into(), IntentKind::Join, 1);
+        intents.store(Time::ZERO, &"a".into(), IntentKind::Join, 1);
         intents.reap(Time::ZERO + Duration::from_secs(300));
         assert_eq!(intents.len(), 1);
         intents.reap(Time::ZERO + Duration::from_millis(300_001));
@@ -98,9 +98,9 @@ mod tests {
     #[test]
     fn intents_are_bounded() {
         let mut intents = Intents::new(1);
-        assert!(intents.take(Time::ZERO, &"a".into(), IntentKind::Join, 1));
-        assert!(!intents.take(Time::ZERO, &"b".into(), IntentKind::Join, 1));
-        assert!(intents.take(Time::ZERO, &"a".into(), IntentKind::Join, 2));
+        assert!(intents.store(Time::ZERO, &"a".into(), IntentKind::Join, 1));
+        assert!(!intents.store(Time::ZERO, &"b".into(), IntentKind::Join, 1));
+        assert!(intents.store(Time::ZERO, &"a".into(), IntentKind::Join, 2));
         assert_eq!(intents.len(), 1);
     }
 }

@@ -70,24 +70,29 @@ impl Serf {
     /// queries.
     fn reap(&mut self, now: Time) {
         self.intents.reap(now);
-        self.received_queries.retain(|_, received| !received.over(now));
-        let timeout = |member: &Member| match member.status {
+        self.received_queries.retain(|_, received| !received.is_expired(now));
+
+        let mut expired: Vec<Name> = Vec::new();
+        for (name, entry) in self.members.iter() {
+            if let Some(gone) = entry.gone
+                && self.reap_timeout(&entry.member).is_some_and(|timeout| now.since(gone) > timeout)
+            {
+                expired.push(name.clone());
+            }
+        }
+        expired.iter().for_each(|name| self.erase(now, name, false));
+    }
+
+    /// How long a member is remembered after it has failed or left; `None` for any other member.
+    fn reap_timeout(&self, member: &Member) -> Option<Duration> {
+        match member.status {
             Status::Failed => Some(self.config.reconnect_timeout),
             Status::Left if member.tags().contains_key(&Name::from(EPHEMERAL_TAG)) => {
                 Some(self.config.tombstone_timeout.min(EPHEMERAL_TOMBSTONE_TIMEOUT))
             }
             Status::Left => Some(self.config.tombstone_timeout),
             Status::None | Status::Alive | Status::Leaving => None,
-        };
-        let mut expired: Vec<Name> = Vec::new();
-        for (name, entry) in self.members.iter() {
-            if let Some(gone) = entry.gone
-                && timeout(&entry.member).is_some_and(|timeout| now.since(gone) > timeout)
-            {
-                expired.push(name.clone());
-            }
         }
-        expired.iter().for_each(|name| self.erase(now, name, false));
     }
 
     /// Tries to reconnect to a random failed member. The probability grows with the number of failed members.
@@ -178,7 +183,7 @@ mod tests {
         let mut outputs = drain(serf);
         let mut last = at(0);
         while let Some(due) = serf.deadline().filter(|due| *due <= at(end)) {
-            assert!(due > last || last == at(0), "it does not get on");
+            assert!(due > last || last == at(0), "the deadline has not advanced");
             last = due;
             serf.tick(due);
             outputs.extend(drain(serf));
@@ -254,26 +259,24 @@ mod tests {
 
     #[test]
     fn reconnects_of_several_nodes_are_spread_over_time() {
-        let firsts: Vec<_> = (0..20)
-            .map(|seed| {
-                let mut serf =
-                    Serf::new(config(), SnapshotState::default(), at(0), &mut SplitMix64(seed)).expect("a node");
-                serf.notice(at(60_000), &Notice::Joined(known("a", 1)));
-                lost(&mut serf, 60_000, "a");
-                drain(&mut serf);
+        let mut first_reconnects = Vec::new();
+        for seed in 0..20 {
+            let mut serf = Serf::new(config(), SnapshotState::default(), at(0), &mut SplitMix64(seed)).expect("a node");
+            serf.notice(at(60_000), &Notice::Joined(known("a", 1)));
+            lost(&mut serf, 60_000, "a");
+            drain(&mut serf);
 
-                let mut due = at(0);
-                while !drain(&mut serf).iter().any(|output| matches!(output, Output::Join { .. })) {
-                    due = serf.deadline().expect("something to do");
-                    serf.tick(due);
-                }
-                due
-            })
-            .collect();
+            let mut due = at(0);
+            while !drain(&mut serf).iter().any(|output| matches!(output, Output::Join { .. })) {
+                due = serf.deadline().expect("something to do");
+                serf.tick(due);
+            }
+            first_reconnects.push(due);
+        }
 
-        assert!(firsts.iter().all(|due| (at(60_000)..=at(90_000)).contains(due)), "{firsts:?}");
-        let early = firsts.iter().filter(|due| **due < at(75_000)).count();
-        assert!((4..=16).contains(&early), "{firsts:?}");
+        assert!(first_reconnects.iter().all(|due| (at(60_000)..=at(90_000)).contains(due)), "{first_reconnects:?}");
+        let early = first_reconnects.iter().filter(|due| **due < at(75_000)).count();
+        assert!((4..=16).contains(&early), "{first_reconnects:?}");
     }
 
     #[test]

@@ -107,7 +107,7 @@ impl Serf {
         }
 
         let Some(known) = self.members.get(&intent.node) else {
-            return self.intents.take(now, &intent.node, IntentKind::Join, intent.ltime);
+            return self.intents.store(now, &intent.node, IntentKind::Join, intent.ltime);
         };
         if intent.ltime <= known.status_ltime {
             return false;
@@ -132,7 +132,7 @@ impl Serf {
         }
 
         let Some(known) = self.members.get(&intent.node) else {
-            return self.intents.take(now, &intent.node, IntentKind::Leave, intent.ltime);
+            return self.intents.store(now, &intent.node, IntentKind::Leave, intent.ltime);
         };
         if intent.ltime <= known.status_ltime {
             return false;
@@ -222,7 +222,8 @@ impl Serf {
     pub(super) fn others_alive(&self) -> bool {
         let is_self_alive =
             self.members.get(&self.config.name).is_some_and(|entry| entry.member.status == Status::Alive);
-        self.members.of(Status::Alive) > usize::from(is_self_alive)
+        let alive = self.members.of(Status::Alive);
+        if is_self_alive { alive > 1 } else { alive > 0 }
     }
 }
 

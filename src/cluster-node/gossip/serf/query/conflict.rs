@@ -10,32 +10,35 @@ use crate::wire::serf::SerfMessage;
 use crate::{Level, swim};
 use base::Time;
 
+/// The address and port in Go's format: `<nil>` if the address is invalid.
+fn shown_address(member: &swim::Member) -> String {
+    member.socket().map_or_else(|| "<nil>".to_owned(), |socket| socket.to_string())
+}
+
 impl Serf {
     /// Handles a name that memberlist has seen at two addresses. If it is this node's name, the members vote.
     pub(in crate::serf) fn handle_conflict(&mut self, now: Time, known: &swim::Member, other: &swim::Member) {
-        let shown = |member: &swim::Member| {
-            member.addr.socket(member.port).map_or_else(|| "<nil>".to_owned(), |socket| socket.to_string())
-        };
-
         if known.name != self.config.name {
             return self.warn(now, WarningKind::Conflict, || {
                 format!(
                     "serf: Name conflict for '{}' both {} and {} are claiming",
                     known.name,
-                    shown(known),
-                    shown(other)
+                    shown_address(known),
+                    shown_address(other)
                 )
             });
         }
 
         let resolves = self.config.resolve_conflicts;
         if let Some(more) = self.warnings.count(now, WarningKind::OwnConflict) {
-            let at = shown(other);
+            let at = shown_address(other);
             let text = format!(
                 "serf: Node name conflicts with another node at {at}. Names must be unique! (Resolution enabled: {resolves}){more}"
             );
             self.log(WarningKind::OwnConflict.level(), text);
-            self.out.extend(other.addr.socket(other.port).map(Output::NameConflict));
+            if let Some(address) = other.socket() {
+                self.out.push_back(Output::NameConflict(address));
+            }
         }
 
         let is_vote_running = self.sent_queries.values().any(|sent| matches!(sent.purpose, Purpose::Conflict(_)));

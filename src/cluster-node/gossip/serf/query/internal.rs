@@ -117,29 +117,28 @@ impl Serf {
     /// Sends a response about keys. A list of keys that is too long is truncated.
     fn send_keys(&mut self, now: Time, received: &ReceivedQuery, mut response: KeyResponse) {
         let all = response.keys.as_ref().map_or(0, Vec::len);
-        let pack = |serf: &Serf, payload: &KeyResponse| -> (QueryResponse, usize) {
-            let packed = serf.response(received, SerfMessage::KeyResponse(payload.clone()).encode());
-            let length = SerfMessage::Response(packed.clone()).encode().len();
-            (packed, length)
-        };
 
         // Drop keys from the end until the encoded response fits.
-        let (mut packed, mut length) = pack(self, &response);
+        let mut packed = self.key_response(received, &response);
         let mut shown = all.min(MAX_LISTED_KEYS + 1);
-        while length > self.config.response_size && shown > 0 {
+        while !self.fits_size_limit(&packed) && shown > 0 {
             shown -= 1;
             if let Some(keys) = &mut response.keys {
                 keys.truncate(shown);
             }
             let message = format!("truncated key list response, showing first {shown} of {all} keys");
             response.message = message.as_str().into();
-            (packed, length) = pack(self, &response);
+            packed = self.key_response(received, &response);
         }
 
         if shown < all && received.lists_keys {
             self.log(Level::Warn, format!("serf: {}", response.message));
         }
         self.send_response(now, received, packed);
+    }
+
+    fn key_response(&self, received: &ReceivedQuery, payload: &KeyResponse) -> QueryResponse {
+        self.response(received, SerfMessage::KeyResponse(payload.clone()).encode())
     }
 
     /// Answers a conflict query with the member that this node knows as `name`. A node does not vote on its own name.
@@ -151,7 +150,7 @@ impl Serf {
         self.log(Level::Debug, format!("serf: Got conflict resolution query for '{name}'"));
         let member = self.member(&name).map(ConflictMember::from);
         let response = self.response(received, SerfMessage::Conflict(member).encode());
-        if SerfMessage::Response(response.clone()).encode().len() <= self.config.response_size {
+        if self.fits_size_limit(&response) {
             self.send_response(now, received, response);
         }
     }

@@ -1,5 +1,7 @@
 //! Cluster-wide key operations, and their results.
 
+use std::collections::BTreeMap;
+
 use zeroize::Zeroizing;
 
 use super::purpose::{KeyResponses, Purpose};
@@ -75,7 +77,7 @@ impl Serf {
         };
         let key = base64(text).map_err(Refusal::Base64)?;
         let payload = Some(SerfMessage::KeyRequest(KeyRequest { key }).encode());
-        let keys = (operation == KeyOperation::List).then(Default::default);
+        let keys = if operation == KeyOperation::List { Some(BTreeMap::new()) } else { None };
         // The operation waits for the members that are present now, not for later ones.
         let responses = KeyResponses(KeyReport { nodes: self.members.present(), keys, ..KeyReport::default() });
         let request = QueryParams { name: name.into(), payload, ..QueryParams::default() };

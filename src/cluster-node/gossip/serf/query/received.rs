@@ -39,7 +39,7 @@ pub(in crate::serf) struct ReceivedQuery {
 
 impl ReceivedQuery {
     /// Whether the deadline for a response has passed.
-    pub(in crate::serf) fn over(&self, now: Time) -> bool {
+    pub(in crate::serf) fn is_expired(&self, now: Time) -> bool {
         self.until < now
     }
 }
@@ -153,7 +153,7 @@ impl Serf {
         let Some(received) = self.received_queries.get(&key) else { return Err(Refusal::Deadline) };
 
         let response = self.response(received, payload);
-        if SerfMessage::Response(response.clone()).encode().len() > self.config.response_size {
+        if !self.fits_size_limit(&response) {
             return Err(Refusal::Response(self.config.response_size));
         }
         if received.answered {
@@ -170,6 +170,11 @@ impl Serf {
         }
         self.send_response(now, &received, response);
         Ok(())
+    }
+
+    pub(super) fn fits_size_limit(&self, response: &QueryResponse) -> bool {
+        let encoded = SerfMessage::Response(response.clone()).encode();
+        encoded.len() <= self.config.response_size
     }
 
     /// Builds a response of this node.
@@ -199,9 +204,10 @@ impl Serf {
             let bytes = SerfMessage::Relay(relay).encode();
             if bytes.len() <= self.config.response_size {
                 let relays = self.pick_relays(usize::from(received.relay_factor));
-                let sends = relays.into_iter().map(|to| Output::Send { to, bytes: bytes.clone() });
                 self.out.push_back(Output::Send { to, bytes: message });
-                self.out.extend(sends);
+                for address in relays {
+                    self.out.push_back(Output::Send { to: address, bytes: bytes.clone() });
+                }
                 return;
             }
         }

@@ -283,7 +283,7 @@ impl Any {
             },
             _ => {
                 serf.tick(now);
-                assert!(serf.deadline().is_none_or(|due| due > now), "what is due is not done");
+                assert!(serf.deadline().is_none_or(|due| due > now), "a deadline is still due after the tick");
             }
         }
     }

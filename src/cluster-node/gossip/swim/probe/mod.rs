@@ -80,16 +80,18 @@ impl Swim {
 
         // Under congestion the probe waits longer for the direct ack: 1.5 times the measured round trip. Indirect pings
         // and the TCP ping would only wait in the same full queue, and make it longer. The whole probe gets 1.5 times
-        // that again, and is capped at `max`, the longest probe of an unhealthy node.
-        let max = profile.probe_interval * profile.awareness_limit;
-        let slow_ack = (self.congestion.round_trip(cx.now) * 3 / 2).min(max * 2 / 3);
+        // that again, but no more than the longest probe of an unhealthy node.
+        let max_probe_time = profile.probe_interval * profile.awareness_limit;
+        let max_ack_time = max_probe_time * 2 / 3;
+        let congested_ack_time = (self.congestion.round_trip(cx.now) * 3 / 2).min(max_ack_time);
+        let congested_probe_time = congested_ack_time * 3 / 2;
         self.probe = Some(Probe {
             seq,
             node: target.name.clone(),
             incarnation: target.incarnation,
             sent: cx.now,
-            stage: Stage::Direct { until: cx.now + profile.probe_timeout.max(slow_ack) },
-            until: cx.now + self.awareness.scale_timeout(profile.probe_interval).max(slow_ack * 3 / 2),
+            stage: Stage::Direct { until: cx.now + profile.probe_timeout.max(congested_ack_time) },
+            until: cx.now + self.awareness.scale_timeout(profile.probe_interval).max(congested_probe_time),
         });
 
         let from = source.node.clone();
@@ -123,22 +125,23 @@ impl Swim {
 
     /// Requests indirect pings of the target from other members, and pings it over TCP.
     pub(super) fn probe_indirectly(&mut self, cx: &mut Context) {
-        let Some((seq, name, until)) = self.probe.as_ref().map(|probe| (probe.seq, probe.node.clone(), probe.until))
-        else {
-            return;
-        };
+        let Some(Probe { seq, node: name, until, .. }) = self.probe.clone() else { return };
         self.congestion.request_sent(cx.now, seq);
         self.ping_origin(&name, seq);
 
         let target_slot = self.table.find(&name);
         let target = target_slot.and_then(|slot| self.table.get(slot)).map(|member| member.record.clone());
         let mut nacks_wanted = 0;
-        if let Some((target, source)) = target.zip(self.me().map(|me| source_of(me))) {
+        if let Some(target) = target
+            && let Some(source) = self.me().map(|me| source_of(me))
+        {
             for slot in self.table.pick_alive(self.config.profile.indirect_checks, cx.rng, target_slot) {
                 let Some(peer) = self.table.get(slot).map(|peer| peer.record.clone()) else { continue };
                 let Some(to) = peer.socket() else { continue };
                 let nack = peer.protocol_max() >= MIN_NACK_VERSION;
-                nacks_wanted += u32::from(nack);
+                if nack {
+                    nacks_wanted += 1;
+                }
                 let addr = target.addr.clone();
                 let port = target.port;
                 let source = Some(source.clone());
@@ -326,7 +329,7 @@ mod tests {
         let sent = fixture.pass(millis(1000));
         let Some((_, Action::Send { to, node_pmax, parts })) = sent.first() else { panic!("a ping: {sent:?}") };
         let Ok(Message::Ping(ping)) = Message::decode(&parts[0]) else { panic!("a ping") };
-        let source = ping.source.expect("it says so");
+        let source = ping.source.expect("a source");
         assert_eq!(*to, address_of("b"));
         assert_eq!(*node_pmax, None);
         assert_eq!(ping.node, "b".into());
@@ -350,7 +353,7 @@ mod tests {
             assert_eq!(ping.target.socket(ping.port), Some(to));
         }
 
-        let (_, ping, deadline) = stream.expect("a stream is asked for");
+        let (_, ping, deadline) = stream.expect("a TCP ping");
         assert_eq!(ping.seq, seq);
         assert_eq!(deadline, start + millis(1000));
 
@@ -377,7 +380,7 @@ mod tests {
         let target = ["b", "c", "d"].into_iter().find(|name| address_of(name) == to).expect("one of them");
         assert_eq!(fixture.state(target), Some((State::Suspect, 1)));
         assert!(fixture.sent().iter().any(|(_, messages)| messages.contains(&suspect(target, 1, "me"))));
-        assert_eq!(fixture.swim.health_score(), 1, "one of two nacks did not come (2.3)");
+        assert_eq!(fixture.swim.health_score(), 1, "one of two nacks did not come");
 
         // A later ack changes nothing.
         ack(&mut fixture, seq);
@@ -426,7 +429,7 @@ mod tests {
     fn a_member_that_acks_only_over_tcp_stays_alive() {
         let mut fixture = Fixture::among(&["b", "c"]);
         until_ping(&mut fixture);
-        let (probe, ..) = indirect(&mut fixture).1.expect("a stream is asked for");
+        let (probe, ..) = indirect(&mut fixture).1.expect("a TCP ping");
         fixture.handle(Event::StreamPinged { probe, outcome: Outcome::Answered });
         fixture
             .handle(Event::StreamPinged { probe: super::ProbeId(probe.0.wrapping_add(1)), outcome: Outcome::Answered });
@@ -449,7 +452,7 @@ mod tests {
     fn a_refused_stream_leads_to_an_early_suspicion() {
         let mut fixture = Fixture::among(&["b", "c", "d"]);
         let (to, _) = until_ping(&mut fixture);
-        let (probe, ..) = indirect(&mut fixture).1.expect("a stream is asked for");
+        let (probe, ..) = indirect(&mut fixture).1.expect("a TCP ping");
 
         end_stream_ping(&mut fixture, probe, Outcome::Refused);
         // The other members get a fifth of the probe timeout.
@@ -471,7 +474,7 @@ mod tests {
         let mut fixture = Fixture::among(&["b"]);
         let refuse = |fixture: &mut Fixture| {
             let (_, seq) = until_ping(fixture);
-            let (probe, ..) = indirect(fixture).1.expect("a stream is asked for");
+            let (probe, ..) = indirect(fixture).1.expect("a TCP ping");
             end_stream_ping(fixture, probe, Outcome::Refused);
             (seq, probe)
         };
@@ -500,18 +503,18 @@ mod tests {
     fn after_a_late_ack_refused_connections_are_ignored_until_the_member_rejoins() {
         let mut fixture = Fixture::among(&["b"]);
         let (_, seq) = until_ping(&mut fixture);
-        let (probe, ..) = indirect(&mut fixture).1.expect("a stream is asked for");
+        let (probe, ..) = indirect(&mut fixture).1.expect("a TCP ping");
         end_stream_ping(&mut fixture, probe, Outcome::Refused);
         fixture.pass(millis(100));
         assert_eq!(fixture.state("b"), Some((State::Suspect, 1)));
 
         ack(&mut fixture, seq);
-        assert_eq!(fixture.state("b"), Some((State::Suspect, 1)), "it is told of it, and objects");
+        assert_eq!(fixture.state("b"), Some((State::Suspect, 1)), "only a refutation ends the suspicion");
         fixture.receive(Message::Alive(alive("b", 2)));
 
         fixture.reset();
         until_ping(&mut fixture);
-        let (probe, ..) = indirect(&mut fixture).1.expect("a stream is asked for");
+        let (probe, ..) = indirect(&mut fixture).1.expect("a TCP ping");
         end_stream_ping(&mut fixture, probe, Outcome::Refused);
         assert_eq!(fixture.deadline(), Some(fixture.now + millis(500)));
 
@@ -521,7 +524,7 @@ mod tests {
         fixture.pass(millis(500));
         fixture.reset();
         until_ping(&mut fixture);
-        let (probe, ..) = indirect(&mut fixture).1.expect("a stream is asked for");
+        let (probe, ..) = indirect(&mut fixture).1.expect("a TCP ping");
         end_stream_ping(&mut fixture, probe, Outcome::Refused);
         assert_eq!(fixture.deadline(), Some(fixture.now + millis(100)));
     }
@@ -531,7 +534,7 @@ mod tests {
         let mut fixture = Fixture::among(&["b", "c", "d"]);
         let (to, seq) = until_ping(&mut fixture);
         fixture.handle(Event::PortUnreachable { to: address_of("e") });
-        assert_eq!(fixture.actions(), [], "no member was asked there");
+        assert_eq!(fixture.actions(), [], "no probe went to that address");
 
         fixture.handle(Event::PortUnreachable { to });
         let actions = fixture.actions();

@@ -58,8 +58,11 @@ impl Swim {
     /// Handles ICMP port unreachable for `to`. If that is the address of the probe's target, the indirect pings start
     /// at once.
     pub(in crate::swim) fn port_unreachable(&mut self, cx: &mut Context, to: SocketAddr) {
-        let target = self.probe.as_ref().filter(|probe| probe.is_direct()).and_then(|probe| self.member(probe.node()));
-        if target.is_some_and(|member| self.route(member) == Some(to)) {
+        if let Some(probe) = &self.probe
+            && probe.is_direct()
+            && let Some(target) = self.member(probe.node())
+            && self.route(target) == Some(to)
+        {
             self.probe_indirectly(cx);
         }
     }

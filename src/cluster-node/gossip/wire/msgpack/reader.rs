@@ -54,9 +54,9 @@ impl<'a> Reader<'a> {
 
     /// Skips a nil. Returns whether there was one.
     pub fn nil(&mut self) -> bool {
-        let rest = self.bytes.strip_prefix(&[0xc0]);
-        self.bytes = rest.unwrap_or(self.bytes);
-        rest.is_some()
+        let Some(rest) = self.bytes.strip_prefix(&[0xc0]) else { return false };
+        self.bytes = rest;
+        true
     }
 
     pub fn bool(&mut self) -> Result<bool, Malformed> {

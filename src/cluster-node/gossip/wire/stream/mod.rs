@@ -111,9 +111,11 @@ record!(Failure { "Error" => error });
 
 /// Adds the layers of a stream: compression and encryption.
 fn wrapped(mut message: Vec<u8>, layers: &Layers<'_>, rng: &mut dyn Rng) -> Vec<u8> {
-    if layers.compress {
-        let smaller = super::lzw::compressed(&message).filter(|small| small.len() < message.len());
-        message = smaller.unwrap_or(message);
+    if layers.compress
+        && let Some(compressed) = super::lzw::compressed(&message)
+        && compressed.len() < message.len()
+    {
+        message = compressed;
     }
     match layers.keyring {
         Some(ring) => {
