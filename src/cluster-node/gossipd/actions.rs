@@ -2,6 +2,7 @@
 
 use std::io::{self, ErrorKind, IoSlice, Write};
 use std::net::SocketAddr;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use crate::event_loop::{Connection, EventLoop, LeaveOn, Reloaded, map_for_socket, now};
@@ -20,6 +21,12 @@ const GRACEFUL_LEAVE_TIMEOUT: Duration = Duration::from_secs(3);
 const COUNTER_SECTIONS: [&str; 2] = ["runtime", "serf"];
 /// How long clients have to read their pending output when the program exits.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Replaces the keyring file or the tags file. Does nothing if that file is not configured.
+fn save(path: Option<&Path>, text: &str) -> Result<(), String> {
+    let Some(path) = path else { return Ok(()) };
+    files::replace(path, text.as_bytes(), 0o600, ".new").map_err(|error| reason(&error))
+}
 
 impl EventLoop {
     /// Writes a line to the log and to the clients' monitors.
@@ -52,22 +59,19 @@ impl EventLoop {
                 self.report_script_results();
             }
             Action::Snapshot(record) => {
-                let saved = self.resources.snapshot.as_mut().map(|snapshot| snapshot.apply(&record));
-                if let Some(Err(error)) = saved {
+                if let Some(snapshot) = &mut self.resources.snapshot
+                    && let Err(error) = snapshot.apply(&record)
+                {
                     self.log(Level::Err, &format!("agent: unable to write the snapshot: {}", reason(&error)));
                 }
             }
             Action::Keyring { key, keys } => {
                 let text = files::keyring(&keys);
-                let path = self.resources.keyring_file.as_ref();
-                let saved = path.map(|path| files::replace(path, text.as_bytes(), 0o600, ".new"));
-                let why = saved.and_then(Result::err).map(|error| reason(&error));
+                let why = save(self.resources.keyring_file.as_deref(), &text).err();
                 self.deliver(Event::KeysSaved { key, why });
             }
             Action::Tags(tags) => {
-                let path = self.resources.tags_file.as_ref();
-                let saved = path.map(|path| files::replace(path, files::tags_text(&tags).as_bytes(), 0o600, ".new"));
-                let why = saved.and_then(Result::err).map(|error| reason(&error));
+                let why = save(self.resources.tags_file.as_deref(), &files::tags_text(&tags)).err();
                 if why.is_none() {
                     self.resources.own.tags = tags;
                 }
@@ -75,7 +79,7 @@ impl EventLoop {
             }
             Action::Log(level, text) => self.log(level, &text),
             Action::Exit { success } => {
-                let code = u8::from(!success);
+                let code = if success { 0 } else { 1 };
                 self.end.get_or_insert((now() + FLUSH_TIMEOUT, code));
             }
         }
@@ -141,8 +145,8 @@ impl EventLoop {
                 let (name, leaves) =
                     if signal == Signal::Interrupt { ("interrupt", interrupt) } else { ("terminated", terminate) };
                 self.log(Level::Info, &format!("agent: Caught signal: {name}"));
-                if leaves && self.grace.is_none() {
-                    self.grace = Some(now() + GRACEFUL_LEAVE_TIMEOUT);
+                if leaves && self.leave_deadline.is_none() {
+                    self.leave_deadline = Some(now() + GRACEFUL_LEAVE_TIMEOUT);
                     self.log(Level::Info, "agent: Gracefully shutting down");
                     self.dispatch(Event::Leave);
                 } else {

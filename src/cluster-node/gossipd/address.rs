@@ -22,8 +22,8 @@ fn parse(text: &str, port: u16) -> Option<SocketAddr> {
     if let Ok(ip) = bare.parse() {
         return Some(SocketAddr::new(ip, port));
     }
-    let port = text.strip_prefix(':').and_then(|port| port.parse().ok());
-    port.map(|port| SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), port))
+    let given_port = text.strip_prefix(':')?.parse().ok()?;
+    Some(SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), given_port))
 }
 
 /// Why [`find`] returned no address.
@@ -51,15 +51,16 @@ pub fn find(text: &str, port: u16) -> Result<SocketAddr, LookupError> {
 /// The address to advertise: the configured one, otherwise the bound one, otherwise the source address of the default
 /// route. If the last is public, a private address of this host takes precedence, as in Serf.
 pub fn advertised(bind: SocketAddr, advertise: Option<SocketAddr>) -> Option<SocketAddr> {
-    let configured = advertise.filter(|address| !address.ip().is_unspecified());
-    let port = advertise.map_or(bind.port(), |address| address.port());
-    if configured.is_some() {
-        return configured;
+    if let Some(configured) = advertise
+        && !configured.ip().is_unspecified()
+    {
+        return Some(configured);
     }
     if !bind.ip().is_unspecified() {
         return Some(bind);
     }
 
+    let port = advertise.unwrap_or(bind).port();
     let found = default_source(bind.is_ipv6()).or_else(|| first_usable(bind.is_ipv6()))?;
     Some(SocketAddr::new(private_alternative(found).unwrap_or(found), port))
 }
@@ -73,16 +74,21 @@ fn private_alternative(address: IpAddr) -> Option<IpAddr> {
     }
 
     let interface = addresses().into_iter().find(|(_, ip)| *ip == address).map(|(interface, _)| interface);
-    let all: Vec<_> = getifaddrs()
-        .into_iter()
-        .flatten()
-        .filter(|found| !found.flags.contains(InterfaceFlags::IFF_NOARP) && !is_bridge_or_vxlan(&found.interface_name))
-        .filter_map(|found| Some((network(&found, false)?.own, found.interface_name)))
-        .filter(|(ip, _)| is_private(ip))
-        .collect();
+    let mut candidates = Vec::new();
+    for found in getifaddrs().ok()? {
+        if found.flags.contains(InterfaceFlags::IFF_NOARP) || is_bridge_or_vxlan(&found.interface_name) {
+            continue;
+        }
+        if let Some(Network { own, .. }) = network(&found, false)
+            && is_private(&own)
+        {
+            candidates.push((own, found.interface_name));
+        }
+    }
 
-    let on_same_interface = all.iter().find(|(_, name)| Some(name) == interface.as_ref());
-    on_same_interface.or(all.first()).map(|(ip, _)| *ip)
+    let on_same_interface = candidates.iter().find(|(_, name)| Some(name) == interface.as_ref());
+    let (ip, _) = on_same_interface.or(candidates.first())?;
+    Some(*ip)
 }
 
 /// Whether an IPv4 address is private (RFC 1918), or reserved for carrier-grade NAT (RFC 6598) or benchmarks (RFC
@@ -117,13 +123,14 @@ fn first_usable(v6: bool) -> Option<IpAddr> {
     addresses().into_iter().map(|(_, ip)| ip).filter(usable).min_by_key(|ip| transient.contains(ip))
 }
 
-/// The addresses of this interface. The first one is the best to bind: if possible not link-local, then IPv4, then stable.
+/// The addresses of this interface, with the best one to bind first. In order of importance, the best one is not
+/// link-local, is IPv4, and is stable.
 pub fn of_interface(name: &str) -> Vec<IpAddr> {
     let mut all: Vec<_> =
         addresses().into_iter().filter(|(interface, _)| interface == name).map(|(_, ip)| ip).collect();
     let transient = transient();
     let best = all.iter().enumerate().min_by_key(|(_, ip)| (is_link_local(ip), ip.is_ipv6(), transient.contains(ip)));
-    if let Some(at) = best.map(|(at, _)| at) {
+    if let Some((at, _)) = best {
         all.swap(0, at);
     }
     all

@@ -132,19 +132,15 @@ impl Scripts {
             if let Some(running) = &mut self.running {
                 running.feed();
                 running.drain();
-                let ended = running.child.try_wait();
-                if matches!(ended, Ok(None)) {
-                    return;
-                }
+                let failure = match running.child.try_wait() {
+                    Ok(None) => return,
+                    Ok(Some(status)) if status.success() => None,
+                    Ok(Some(status)) => Some(status.to_string()),
+                    Err(error) => Some(error.to_string()),
+                };
 
                 // The script may have written more before it exited.
                 running.drain();
-                let failure = match ended {
-                    Ok(Some(status)) if status.success() => None,
-                    Ok(Some(status)) => Some(status.to_string()),
-                    Ok(None) => None,
-                    Err(error) => Some(error.to_string()),
-                };
                 if let Some(Running { command, query, output, .. }) = self.running.take() {
                     self.outcomes.push(Outcome { command, query, output, failure });
                 }

@@ -117,7 +117,7 @@ pub struct EventLoop {
     /// The deadline for flushing output before the exit, and the exit status.
     pub(super) end: Option<(Time, u8)>,
     /// The timeout of a leave that a signal has started.
-    pub(super) grace: Option<Time>,
+    pub(super) leave_deadline: Option<Time>,
 }
 
 /// The index of each descriptor in the [`Wait`].
@@ -144,7 +144,7 @@ impl EventLoop {
             buffer: vec![0; READ_BUFFER_BYTES],
             accept_paused_until: None,
             end: None,
-            grace: None,
+            leave_deadline: None,
         }
     }
 
@@ -159,7 +159,7 @@ impl EventLoop {
             self.report_address();
 
             let now = now();
-            if self.grace.is_some_and(|until| until <= now) {
+            if self.leave_deadline.is_some_and(|until| until <= now) {
                 self.log(Level::Err, "agent: Graceful leave timed out, quitting");
                 return ExitCode::FAILURE;
             }
@@ -173,7 +173,7 @@ impl EventLoop {
             let deadlines = [
                 self.resources.node.deadline(),
                 self.accept_paused_until,
-                self.grace,
+                self.leave_deadline,
                 self.end.map(|(until, _)| until),
             ];
             let limit = deadlines.into_iter().flatten().min().map(|until| until.since(now));
@@ -194,10 +194,13 @@ impl EventLoop {
     /// Updates the status at the supervisor after the node has moved to another address.
     fn report_address(&mut self) {
         let node = &self.resources.node;
-        if let Some(address) = advertised(node).filter(|address| self.reported != Some(*address))
-            && sd_notify::notify(&format!("STATUS=member {} at {address}", node.name())).is_ok()
+        if let Some(address) = advertised(node)
+            && self.reported != Some(address)
         {
-            self.reported = Some(address);
+            let status = format!("STATUS=member {} at {address}", node.name());
+            if sd_notify::notify(&status).is_ok() {
+                self.reported = Some(address);
+            }
         }
     }
 
@@ -279,7 +282,7 @@ impl EventLoop {
             resolver: watch_input(resolver.fd()),
             udp: watch_input(udp.as_raw_fd()),
             broadcast: broadcast.as_ref().map(|socket| watch_input(socket.as_raw_fd())),
-            tcp: accepting.then(|| watch_input(tcp.as_raw_fd())),
+            tcp: if accepting { Some(watch_input(tcp.as_raw_fd())) } else { None },
             clients: listeners.iter().map(|listener| watch_input(listener.fd())).collect(),
             scripts: Vec::new(),
             connections: Vec::with_capacity(self.connections.len()),

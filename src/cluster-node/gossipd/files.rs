@@ -63,11 +63,10 @@ pub fn keyring(keys: &[Zeroizing<String>]) -> Zeroizing<String> {
 /// Parses a keyring file. The primary key comes first. The error does not quote the text, which may be a key.
 pub fn keys(text: &[u8]) -> base::Result<Vec<Zeroizing<String>>> {
     let text = Zeroizing::new(text::decode(text).map_err(base::Error::new)?.into_owned());
-    let describe = |error: serde_json::Error| {
+    serde_json::from_str(&text).map_err(|error| {
         let advice = text::advice(&text, error.line());
         format!("line {}, column {}: not a list of keys in base64{advice}", error.line(), error.column()).into()
-    };
-    serde_json::from_str(&text).map_err(describe)
+    })
 }
 
 pub fn tags(text: &[u8]) -> base::Result<BTreeMap<String, String>> {
@@ -81,10 +80,8 @@ pub fn json<T: DeserializeOwned>(bytes: &[u8]) -> base::Result<T> {
 
 /// Formats tags for a tags file.
 pub fn tags_text(tags: &Tags) -> String {
-    let text = |(tag, value): (&Name, &Name)| {
-        (String::from_utf8_lossy(tag.bytes()).into_owned(), String::from_utf8_lossy(value.bytes()).into_owned())
-    };
-    let tags: BTreeMap<String, String> = tags.iter().map(text).collect();
+    let text = |name: &Name| String::from_utf8_lossy(name.bytes()).into_owned();
+    let tags: BTreeMap<String, String> = tags.iter().map(|(tag, value)| (text(tag), text(value))).collect();
     // A map from text to text is always valid JSON.
     serde_json::to_string_pretty(&tags).unwrap_or_default()
 }

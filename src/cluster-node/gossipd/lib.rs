@@ -156,19 +156,7 @@ fn start(settings: Settings, arguments: Vec<OsString>) -> Result<EventLoop, Fail
         None => (None, SnapshotState::default()),
     };
 
-    let name = match settings.node.as_str() {
-        "" => nix::unistd::gethostname().map(|name| name.to_string_lossy().into_owned()),
-        name => Ok(name.to_owned()),
-    };
-    let name = name
-        .map_err(|errno| system_error(format!("unable to read the name of this host: {errno}; give one with -node")))?;
-    if settings.name_validation && !Name::from(name.as_str()).is_host_name() {
-        return Err(config_error(format!(
-            "unable to start: the name {name} has other characters than letters, digits, '-' and '.', or more than \
-             128; give another one with -node"
-        )));
-    }
-
+    let name = node_name(&settings)?;
     let own = LocalNode { name: Name::from(name.as_str()), tags };
     let config = node_config(&settings, &own, bound.port(), advertised, keyring, &scripts);
     let mut rng = KernelRng::new();
@@ -209,6 +197,26 @@ fn start(settings: Settings, arguments: Vec<OsString>) -> Result<EventLoop, Fail
         leaves,
         reload: Box::new(move || reloaded(&arguments, has_tags_file)),
     }))
+}
+
+/// The configured name of this node, or else the host name.
+fn node_name(settings: &Settings) -> Result<String, Failure> {
+    let name = if settings.node.is_empty() {
+        let host_name = nix::unistd::gethostname().map_err(|errno| {
+            system_error(format!("unable to read the name of this host: {errno}; give one with -node"))
+        })?;
+        host_name.to_string_lossy().into_owned()
+    } else {
+        settings.node.clone()
+    };
+
+    if settings.name_validation && !Name::from(name.as_str()).is_host_name() {
+        return Err(config_error(format!(
+            "unable to start: the name {name} has other characters than letters, digits, '-' and '.', or more than \
+             128; give another one with -node"
+        )));
+    }
+    Ok(name)
 }
 
 fn leaves(settings: &Settings) -> LeaveOn {

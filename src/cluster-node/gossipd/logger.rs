@@ -41,7 +41,8 @@ impl Logger {
     fn put(&mut self, line: &str) {
         let output = io::stdout();
         let mut slots = [PollFd::new(output.as_fd(), PollFlags::POLLOUT)];
-        if !poll(&mut slots, PollTimeout::ZERO).is_ok_and(|ready| ready > 0) {
+        let is_writable = poll(&mut slots, PollTimeout::ZERO).is_ok_and(|ready| ready > 0);
+        if !is_writable {
             self.lost += 1;
             return;
         }

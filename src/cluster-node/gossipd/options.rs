@@ -62,7 +62,10 @@ pub fn parse(arguments: impl Iterator<Item = OsString>) -> Result<Invocation, Op
         let Some(flag) = argument.strip_prefix("--").or_else(|| argument.strip_prefix('-')) else {
             return Err(OptionsError::Usage(format!("{argument} is not an option")));
         };
-        let (name, value) = flag.split_once('=').map_or((flag, None), |(name, value)| (name, Some(value.to_owned())));
+        let (name, value) = match flag.split_once('=') {
+            Some((name, value)) => (name, Some(value.to_owned())),
+            None => (flag, None),
+        };
 
         match name {
             "help" | "h" => return Ok(Invocation::Print(manual::help())),

@@ -159,13 +159,13 @@ pub const SETTINGS: &[Setting] = &[
     key("join", "start_join", ValueKind::Many, "HOST[:PORT]  join HOST's cluster, or else exit; may be repeated", |to, text| push(&mut to.join, text)),
     key("retry-join", "retry_join", ValueKind::Many, "HOST[:PORT]  join HOST's cluster, with retries; may be repeated", |to, text| push(&mut to.retry_join, text)),
     key("retry-interval", "retry_interval", ValueKind::Text, "TIME  the pause between attempts to join; default: 30s", |to, text| set_duration(&mut to.retry_interval, text)),
-    key("retry-max", "retry_max_attempts", ValueKind::Text, "COUNT  limit the attempts to join; default: 0, no limit", |to, text| number(text).map(|number| to.retry_max = number)),
-    key("keep-joining", "keep_joining", ValueKind::Switch, "continue with -retry-join after it has succeeded", |to, text| switch(text).map(|on| to.keep_joining = on)),
-    key("replay", "replay_on_join", ValueKind::Switch, "deliver events from before a join", |to, text| switch(text).map(|on| to.replay = on)),
-    key("rejoin", "rejoin_after_leave", ValueKind::Switch, "rejoin the members in -snapshot even after leaving", |to, text| switch(text).map(|on| to.serf.rejoin = on)),
+    key("retry-max", "retry_max_attempts", ValueKind::Text, "COUNT  limit the attempts to join; default: 0, no limit", |to, text| put(&mut to.retry_max, number(text)?)),
+    key("keep-joining", "keep_joining", ValueKind::Switch, "continue with -retry-join after it has succeeded", |to, text| put(&mut to.keep_joining, switch(text)?)),
+    key("replay", "replay_on_join", ValueKind::Switch, "deliver events from before a join", |to, text| put(&mut to.replay, switch(text)?)),
+    key("rejoin", "rejoin_after_leave", ValueKind::Switch, "rejoin the members in -snapshot even after leaving", |to, text| put(&mut to.serf.rejoin, switch(text)?)),
     key("tag", "tags", ValueKind::Many, "KEY=VALUE  a tag of this node; may be repeated", tag),
     key("tags-file", "tags_file", ValueKind::Text, "FILE  keep the tags in this file", |to, text| put(&mut to.tags_file, Some(text.into()))),
-    key("role", "role", ValueKind::Text, "ROLE  the same as -tag role=ROLE", |to, text| { to.tags.insert("role".to_owned(), text.to_owned()); Ok(()) }),
+    key("role", "role", ValueKind::Text, "ROLE  the same as -tag role=ROLE", role),
     key("profile", "profile", ValueKind::Text, "lan|wan|local  use timeouts that suit this kind of network", profile),
     key("protocol", "protocol", ValueKind::Text, "2..5  the version of Serf's protocol; default: 5", protocol),
     key("rpc-addr", "rpc_addr", ValueKind::Text, "ADDRESS:PORT  RPC address, none if empty; default: 127.0.0.1:7373", |to, text| put(&mut to.rpc_addr, text.to_owned())),
@@ -173,15 +173,15 @@ pub const SETTINGS: &[Setting] = &[
     key("rpc-socket", "rpc_socket", ValueKind::Text, "PATH  also serve the RPC on this Unix socket", |to, text| put(&mut to.rpc_socket, Some(text.into()))),
     key("snapshot", "snapshot_path", ValueKind::Text, "FILE  keep the members and logical clocks in this file", |to, text| put(&mut to.snapshot, Some(text.into()))),
     key("event-handler", "event_handlers", ValueKind::Many, "[TYPE[:NAME]=]COMMAND  run COMMAND at each event of TYPE; may be repeated", |to, text| push(&mut to.event_handlers, text)),
-    key("log-level", "log_level", ValueKind::Text, "trace|debug|info|warn|err  log messages of this level and above", |to, text| Level::parse(text).map(|level| to.log_level = level).ok_or_else(|| "it is none of trace, debug, info, warn, err".into())),
+    key("log-level", "log_level", ValueKind::Text, "trace|debug|info|warn|err  log messages of this level and above", log_level),
     key("broadcast-timeout", "broadcast_timeout", ValueKind::Text, "TIME  the time limit for a broadcast; default: 5s", |to, text| set_interval(&mut to.serf.broadcast_timeout, text)),
-    key("disable-compression", "disable_compression", ValueKind::Switch, "do not compress messages", |to, text| switch(text).map(|on| to.compression = !on)),
-    key("", "enable_compression", ValueKind::Switch, "the opposite of `disable_compression`", |to, text| switch(text).map(|on| to.compression = on)),
-    key("", "disable_coordinates", ValueKind::Switch, "use no network coordinates", |to, text| switch(text).map(|on| to.serf.coordinates = !on)),
-    key("", "disable_name_resolution", ValueKind::Switch, "do not decide which of two nodes with the same name keeps it", |to, text| switch(text).map(|on| to.serf.resolve_conflicts = !on)),
-    key("", "validate_node_names", ValueKind::Switch, "accept only names of up to 128 letters, digits, hyphens and dots", |to, text| switch(text).map(|on| to.name_validation = on)),
-    key("", "leave_on_terminate", ValueKind::Switch, "leave the cluster at SIGTERM", |to, text| switch(text).map(|on| to.leave_on_terminate = on)),
-    key("", "skip_leave_on_interrupt", ValueKind::Switch, "do not leave the cluster at SIGINT", |to, text| switch(text).map(|on| to.skip_leave_on_interrupt = on)),
+    key("disable-compression", "disable_compression", ValueKind::Switch, "do not compress messages", |to, text| put(&mut to.compression, !switch(text)?)),
+    key("", "enable_compression", ValueKind::Switch, "the opposite of `disable_compression`", |to, text| put(&mut to.compression, switch(text)?)),
+    key("", "disable_coordinates", ValueKind::Switch, "use no network coordinates", |to, text| put(&mut to.serf.coordinates, !switch(text)?)),
+    key("", "disable_name_resolution", ValueKind::Switch, "do not decide which of two nodes with the same name keeps it", |to, text| put(&mut to.serf.resolve_conflicts, !switch(text)?)),
+    key("", "validate_node_names", ValueKind::Switch, "accept only names of up to 128 letters, digits, hyphens and dots", |to, text| put(&mut to.name_validation, switch(text)?)),
+    key("", "leave_on_terminate", ValueKind::Switch, "leave the cluster at SIGTERM", |to, text| put(&mut to.leave_on_terminate, switch(text)?)),
+    key("", "skip_leave_on_interrupt", ValueKind::Switch, "do not leave the cluster at SIGINT", |to, text| put(&mut to.skip_leave_on_interrupt, switch(text)?)),
     key("", "reconnect_interval", ValueKind::Text, "TIME  the pause between two tries to reach failed members; default: 30s", |to, text| set_interval(&mut to.serf.reconnect_interval, text)),
     key("", "reconnect_timeout", ValueKind::Text, "TIME  the time after which a failed member is forgotten; default: 24h", |to, text| set_duration(&mut to.serf.reconnect_timeout, text)),
     key("", "tombstone_timeout", ValueKind::Text, "TIME  the time after which a member that left is forgotten; default: 24h", |to, text| set_duration(&mut to.serf.tombstone_timeout, text)),
@@ -194,7 +194,7 @@ pub const SETTINGS: &[Setting] = &[
     key("mdns-disable-ipv4", "", ValueKind::Switch, "no mDNS over IPv4", without_mdns).without_effect(),
     key("mdns-disable-ipv6", "", ValueKind::Switch, "no mDNS over IPv6", without_mdns).without_effect(),
     key("", "mdns", ValueKind::Section, "SETTINGS  the same as an object: `interface`, `disable_ipv4`, `disable_ipv6`", mdns).without_effect(),
-    key("syslog", "enable_syslog", ValueKind::Switch, "log to syslog", |to, text| switch(text).and_then(|on| if on { warn_without_effect(to, SYSLOG) } else { Ok(()) })).without_effect(),
+    key("syslog", "enable_syslog", ValueKind::Switch, "log to syslog", without_syslog).without_effect(),
     key("", "syslog_facility", ValueKind::Text, "NAME  syslog's facility", |to, _| warn_without_effect(to, SYSLOG)).without_effect(),
     key("", "statsite_addr", ValueKind::Text, "ADDRESS  send metrics to a statsite", |to, _| warn_without_effect(to, METRICS)).without_effect(),
     key("", "statsd_addr", ValueKind::Text, "ADDRESS  send metrics to a statsd", |to, _| warn_without_effect(to, METRICS)).without_effect(),
@@ -230,6 +230,10 @@ fn without_mdns(to: &mut Settings, text: &str) -> base::Result<()> {
     if switch(text)? { warn_without_effect(to, MDNS) } else { Ok(()) }
 }
 
+fn without_syslog(to: &mut Settings, text: &str) -> base::Result<()> {
+    if switch(text)? { warn_without_effect(to, SYSLOG) } else { Ok(()) }
+}
+
 /// Adds a warning about a setting without an effect, unless it is there already.
 fn warn_without_effect(to: &mut Settings, what: &str) -> base::Result<()> {
     if !to.warnings.iter().any(|warning| warning == what) {
@@ -241,6 +245,16 @@ fn warn_without_effect(to: &mut Settings, what: &str) -> base::Result<()> {
 fn tag(to: &mut Settings, text: &str) -> base::Result<()> {
     let (key, value) = text.split_once('=').filter(|(key, _)| !key.is_empty()).ok_or("it is not KEY=VALUE")?;
     to.tags.insert(key.to_owned(), value.to_owned());
+    Ok(())
+}
+
+fn role(to: &mut Settings, text: &str) -> base::Result<()> {
+    to.tags.insert("role".to_owned(), text.to_owned());
+    Ok(())
+}
+
+fn log_level(to: &mut Settings, text: &str) -> base::Result<()> {
+    to.log_level = Level::parse(text).ok_or("it is none of trace, debug, info, warn, err")?;
     Ok(())
 }
 

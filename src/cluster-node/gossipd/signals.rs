@@ -60,6 +60,14 @@ impl Signals {
         // Discards the bytes that have woken the loop.
         let mut bytes = [0; 64];
         while matches!((&self.woken).read(&mut bytes), Ok(1..)) {}
-        self.flags.iter().filter(|(_, flag)| flag.swap(false, Ordering::SeqCst)).map(|(signal, _)| *signal).collect()
+
+        let mut arrived = Vec::new();
+        for (signal, flag) in &self.flags {
+            let was_set = flag.swap(false, Ordering::SeqCst);
+            if was_set {
+                arrived.push(*signal);
+            }
+        }
+        arrived
     }
 }

@@ -249,7 +249,7 @@ mod tests {
 
             // On the loopback interface the error arrives at once.
             assert_eq!(next_unreachable(&udp), Ok(Some(free)));
-            assert_eq!(next_unreachable(&udp), Err(Errno::EAGAIN), "it is said once");
+            assert_eq!(next_unreachable(&udp), Err(Errno::EAGAIN), "the error is reported only once");
         }
     }
 }
