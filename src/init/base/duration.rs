@@ -28,7 +28,8 @@ pub fn parse(text: &str) -> Option<Duration> {
         units = units.get(index + 1..)?;
         rest = after;
         if rest.is_empty() {
-            return Some(Duration::from_millis(millis)).filter(|span| *span <= MAX_DURATION);
+            let span = Duration::from_millis(millis);
+            return if span <= MAX_DURATION { Some(span) } else { None };
         }
     }
 }

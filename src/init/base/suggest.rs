@@ -55,7 +55,8 @@ fn distance(left: &[char], right: &[char]) -> usize {
         let mut previous_right = None;
         for (column, &r) in right.iter().enumerate() {
             let at = |cells: &[usize], index: usize| cells.get(index).copied().unwrap_or(usize::MAX - 1);
-            let replaced = at(&row_above, column) + usize::from(l != r);
+            let replacement_cost = usize::from(l != r);
+            let replaced = at(&row_above, column) + replacement_cost;
             let added = at(&this_row, column) + 1;
             let removed = at(&row_above, column + 1) + 1;
             let mut least = replaced.min(added).min(removed);

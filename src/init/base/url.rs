@@ -50,15 +50,19 @@ impl Url {
             return Err("its scheme is neither http nor https; name a file, or such a URL");
         }
         let (authority, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
-        let (credentials, host) =
-            authority.rsplit_once('@').map_or((None, authority), |(user, host)| (Some(user), host));
+        let (credentials, host) = match authority.rsplit_once('@') {
+            Some((credentials, host)) => (Some(credentials), host),
+            None => (None, authority),
+        };
         // An IPv6 address has colons inside its brackets, so the port is searched after the `]`.
         let port = host.rsplit(']').next().and_then(|end| end.split_once(':')).map(|(_, port)| port);
         if host.is_empty() || port.is_some_and(|port| port.parse::<u16>().is_err()) {
             return Err("its host or port is not valid; in a password, write / as %2F, ? as %3F, and # as %23");
         }
-        let credentials =
-            credentials.map(|text| percent_decoded(&format!("{text}{}", if text.contains(':') { "" } else { ":" })));
+        let credentials = credentials.map(|text| {
+            let missing_colon = if text.contains(':') { "" } else { ":" };
+            percent_decoded(&format!("{text}{missing_colon}"))
+        });
         let path = path.split('#').next().unwrap_or_default();
         Ok(Url { is_https: scheme == "https", location: format!("{scheme}://{host}{path}"), credentials })
     }
@@ -69,14 +73,21 @@ fn percent_decoded(text: &str) -> Vec<u8> {
     let mut parts = text.split('%');
     let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
     for part in parts {
-        // `from_str_radix` accepts a leading `+`, which is not valid in an escape.
-        let escape = part.split_at_checked(2).filter(|(digits, _)| !digits.starts_with('+'));
-        let escape = escape.and_then(|(digits, rest)| Some((u8::from_str_radix(digits, 16).ok()?, rest)));
-        let (byte, rest) = escape.unwrap_or((b'%', part));
+        let (byte, rest) = split_hex_byte(part).unwrap_or((b'%', part));
         bytes.push(byte);
         bytes.extend(rest.as_bytes());
     }
     bytes
+}
+
+/// The value of the two hexadecimal digits at the start of `text`, and the rest.
+fn split_hex_byte(text: &str) -> Option<(u8, &str)> {
+    let (digits, rest) = text.split_at_checked(2)?;
+    // `from_str_radix` accepts a leading `+`, which is not valid in an escape.
+    if digits.starts_with('+') {
+        return None;
+    }
+    Some((u8::from_str_radix(digits, 16).ok()?, rest))
 }
 
 #[cfg(test)]
@@ -102,7 +113,8 @@ mod tests {
 
         for source in ["http://host:80/a", "http://[fd00::1]/a", "http://host/@me/a", "/var/a@b?c", "a.upgrade"] {
             assert_eq!(redacted(source), source);
-            assert_eq!([is_plain_http(source), is_url(source)], [source.starts_with("http"); 2]);
+            assert_eq!(is_plain_http(source), source.starts_with("http"), "{source}");
+            assert_eq!(is_url(source), source.starts_with("http"), "{source}");
         }
         assert!(!is_plain_http("https://host/a"));
     }

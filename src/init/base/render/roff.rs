@@ -39,7 +39,8 @@ impl Roff {
 
     /// Appends text, in which parts between backticks become bold.
     pub fn words(&mut self, text: &str) {
-        let line = backticks_to_bold(&escape(&text.split_whitespace().collect::<Vec<_>>().join(" ")));
+        let joined = text.split_whitespace().collect::<Vec<_>>().join(" ");
+        let line = backticks_to_bold(&escape(&joined));
         // roff interprets a line that begins with a dot or a quote as a request.
         self.line(&if line.starts_with(['.', '\'']) { format!("\\&{line}") } else { line });
     }

@@ -4,8 +4,8 @@
 pub fn format(bytes: u64) -> String {
     for (shift, unit) in [(30, "G"), (20, "M"), (10, "K")] {
         let whole = bytes >> shift;
-        // The remainder in 1024ths of the unit, converted to tenths.
-        let tenths = (bytes >> (shift - 10) & 1023) * 10 / 1024;
+        let remainder_in_1024ths = (bytes >> (shift - 10)) & 1023;
+        let tenths = remainder_in_1024ths * 10 / 1024;
         match (whole, tenths) {
             (0, _) => {}
             (1..10, 1..) => return format!("{whole}.{tenths}{unit}"),

@@ -56,7 +56,9 @@ pub fn in_place<'a, E>(
         let into = allocate(2 * length + 1)?;
         let mut end = 0;
         for letter in utf16(bytes.get(mark..length).unwrap_or_default(), encoding) {
-            end += into.get_mut(end..end + letter.len_utf8()).map_or(0, |to| letter.encode_utf8(to).len());
+            if let Some(slot) = into.get_mut(end..end + letter.len_utf8()) {
+                end += letter.encode_utf8(slot).len();
+            }
         }
         into.get_mut(..=end).unwrap_or_default()
     };

@@ -46,6 +46,7 @@ fn after_match(pattern: &str, letter: char, is_same: fn(char, char) -> bool) -> 
         let (mut set, after) = members.split_at_checked(end)?;
         let mut is_member = false;
         while let Some((low, more)) = split_first(set) {
+            // A member is a range such as `0-9`, or one character, for which `high` is `low`.
             let (high, more) = more.strip_prefix('-').and_then(split_first).unwrap_or((low, more));
             is_member |= (low..=high).contains(&letter);
             set = more;

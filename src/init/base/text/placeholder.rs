@@ -7,7 +7,10 @@ const MAX_DEFAULT_BYTES: usize = 256;
 /// The first `$NAME` or `${NAME}` in `text`. Only names in capitals count: `$1` and `$host` are mostly meant for the
 /// program.
 pub fn variable(text: &str) -> Option<&str> {
-    text.match_indices('$').find_map(|(at, _)| text.get(at..at + variable_length(text.get(at..)?)?))
+    text.match_indices('$').find_map(|(at, _)| {
+        let length = variable_length(text.get(at..)?)?;
+        text.get(at..at + length)
+    })
 }
 
 /// The length of the variable at the start of `text`.
