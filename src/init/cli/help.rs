@@ -45,11 +45,6 @@ pub fn topics(program: &Command, more: &[&'static str]) -> PossibleValuesParser 
 
 /// The help of the command `name`, or else of `program`, followed by `sections`.
 pub fn page(program: Command, name: &str, sections: &str) -> String {
-    // The page has clap's long description, and its short form of the options: one row each.
-    let compact = |command: Command| match command.get_long_about().cloned() {
-        Some(description) => command.about(description).long_about(None),
-        None => command,
-    };
     let is_command = program.find_subcommand(name).is_some();
     let mut program = built(if is_command { program.mut_subcommand(name, compact) } else { compact(program) });
     let help = match program.find_subcommand_mut(name) {
@@ -57,6 +52,14 @@ pub fn page(program: Command, name: &str, sections: &str) -> String {
         None => program.render_help(),
     };
     format!("{help}{sections}").lines().map(wrapped).collect()
+}
+
+/// Makes the help of `command` have clap's long description, but its short form of the options: one row each.
+fn compact(command: Command) -> Command {
+    match command.get_long_about().cloned() {
+        Some(description) => command.about(description).long_about(None),
+        None => command,
+    }
 }
 
 /// The help of `program` with its commands under several headings, which clap does not offer, followed by `sections`.

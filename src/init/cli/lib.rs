@@ -67,7 +67,8 @@ pub fn parse_without_suggesting<T: Parser>(
     } else if VERSION.contains(&invalid) || asks_for(VERSION) {
         Ok(Invocation::Version)
     } else {
-        Err(printable(&message(&error, program.find_subcommand(&name).unwrap_or(&program), &name, internal)))
+        let command = program.find_subcommand(&name).unwrap_or(&program);
+        Err(printable(&message(&error, command, &name, internal)))
     }
 }
 
@@ -150,33 +151,44 @@ pub fn first_operand(program: &Command, arguments: &[OsString]) -> Option<usize>
 /// Whether the argument after `option` is its value. `option` may be a bundle such as `-fn`. The first command of
 /// `program` that has the option decides; the later ones are not built.
 pub fn takes_next_word(program: &Command, option: &OsStr) -> bool {
-    let takes_value = |is_named: &dyn Fn(&Arg) -> bool| {
-        let in_command = |command: &Command| {
-            let found = command.get_arguments().find(|argument| is_named(argument));
-            found.map(|argument| argument.get_action().takes_values() && !argument.is_require_equals_set())
-        };
-        let in_subcommand = |command: &Command| {
-            let mut command = command.clone();
-            command.build();
-            in_command(&command)
-        };
-        in_command(program).or_else(|| program.get_subcommands().find_map(in_subcommand)).unwrap_or(false)
-    };
-
     let option = option.to_string_lossy();
     match (option.strip_prefix("--"), option.strip_prefix('-')) {
         (Some(long), _) => {
             let is_alias = |argument: &Arg| argument.get_all_aliases().is_some_and(|aliases| aliases.contains(&long));
-            !long.contains('=') && takes_value(&|argument| argument.get_long() == Some(long) || is_alias(argument))
+            !long.contains('=')
+                && takes_value(program, &|argument| argument.get_long() == Some(long) || is_alias(argument))
         }
         (None, Some(letters)) => {
             // In a bundle, the first letter that takes a value takes the rest of the bundle. So the next word is the
             // value only if that letter is the last one.
-            let with_value = letters.find(|letter| takes_value(&|argument| argument.get_short() == Some(letter)));
+            let with_value =
+                letters.find(|letter| takes_value(program, &|argument| argument.get_short() == Some(letter)));
             with_value.is_some_and(|index| index + 1 == letters.len())
         }
         (None, None) => false,
     }
+}
+
+/// Whether the option that `is_named` selects takes a separate value, in `program` or else in one of its commands.
+fn takes_value(program: &Command, is_named: &dyn Fn(&Arg) -> bool) -> bool {
+    if let Some(answer) = takes_value_in(program, is_named) {
+        return answer;
+    }
+
+    for command in program.get_subcommands() {
+        let mut command = command.clone();
+        command.build();
+        if let Some(answer) = takes_value_in(&command, is_named) {
+            return answer;
+        }
+    }
+    false
+}
+
+/// Like [`takes_value`], for `command` alone; `None` if it has no such option.
+fn takes_value_in(command: &Command, is_named: &dyn Fn(&Arg) -> bool) -> Option<bool> {
+    let option = command.get_arguments().find(|argument| is_named(argument))?;
+    Some(option.get_action().takes_values() && !option.is_require_equals_set())
 }
 
 /// A parser of text that replaces bytes that are not UTF-8. Such a name is then unknown, instead of a usage error.
