@@ -56,7 +56,7 @@ fn split_schedule(line: &str) -> (Fields<'_>, &str) {
         rest = after;
     }
     let year = if count > 5 { fields.pop() } else { None };
-    let seconds = (count == 7).then(|| fields.remove(0));
+    let seconds = if count == 7 { Some(fields.remove(0)) } else { None };
     (Fields { schedule: fields.join(" "), seconds, year }, rest)
 }
 
@@ -67,11 +67,14 @@ impl Fields<'_> {
             base::bail!("the last of six or seven fields is the year, and must be *; or {FIVE_FIELDS}");
         }
         let seconds = self.seconds.unwrap_or("0");
-        let step = if seconds == "*" { Some("1") } else { seconds.strip_prefix("*/").or(seconds.strip_prefix("0/")) };
-        let step = step.and_then(|step| step.parse::<u8>().ok()).filter(|step| 60_u8.is_multiple_of(*step));
+        let step_text =
+            if seconds == "*" { Some("1") } else { seconds.strip_prefix("*/").or(seconds.strip_prefix("0/")) };
+        let step = step_text.and_then(|text| text.parse::<u8>().ok());
         match (seconds.parse(), step) {
             (Ok(second @ 0..60), _) => Ok((self.schedule.clone(), second)),
-            (_, Some(step)) if self.schedule == "* * * * *" => Ok((format!("every {step}s"), 0)),
+            (_, Some(step)) if 60_u8.is_multiple_of(step) && self.schedule == "* * * * *" => {
+                Ok((format!("every {step}s"), 0))
+            }
             _ => Err("unable to schedule these seconds; write one from 0 to 59, or a divisor of 60 as in \
                       \"*/15 * * * * * *\""
                 .into()),
@@ -90,8 +93,14 @@ fn former_names<'a>(path: &str, lines: &[(String, &str)], host: &Host<'a>) -> Ve
     let mut jobs: Vec<_> = host.context.jobs.iter().filter(|(file, ..)| file == path).collect();
     let mut names = Vec::new();
     for (_, line) in lines {
-        let index = jobs.iter().position(|(_, former, _)| former == line);
-        names.push(index.map(|index| jobs.remove(index)).map(|(_, _, name)| name));
+        let name = match jobs.iter().position(|(_, former, _)| former == line) {
+            Some(index) => {
+                let (_, _, name) = jobs.remove(index);
+                Some(name)
+            }
+            None => None,
+        };
+        names.push(name);
     }
     names
 }
@@ -151,7 +160,7 @@ fn has_user_column(path: &str, lines: &[(String, &str)], host: &Host<'_>, plan: 
         _ => {}
     }
 
-    Ok(user.is_some() || is_system && command.is_none())
+    Ok(user.is_some() || (is_system && command.is_none()))
 }
 
 /// Checks the `schedule` of `line`. Returns false for a day that never comes, which is a usual way to disable a job.
@@ -175,17 +184,22 @@ fn is_ever_due(schedule: &str, line: &str) -> base::Result<bool> {
     }
 }
 
+/// The user after whom the crontab at `path` is named, if it is the crontab of one user.
+fn owning_user<'a>(path: &'a str, host: &Host<'_>) -> Option<&'a str> {
+    let name = file_name(path);
+    let directory = parent(path);
+    let is_of_user = SPOOLS.contains(&directory) || (file_name(directory) == "crontabs" && host.user(name).is_some());
+    is_of_user.then_some(name)
+}
+
 /// Adds the jobs of the crontab at `path` to `plan`.
 pub(crate) fn translate(path: &str, text: &str, host: &Host<'_>, plan: &mut Plan) -> base::Result<()> {
     let lines = lines::entries(path, text)?;
-    // The crontab of one user is named after that user.
-    let owner = Some(file_name(path)).filter(|name| {
-        SPOOLS.contains(&parent(path)) || file_name(parent(path)) == "crontabs" && host.user(name).is_some()
-    });
+    let owner = owning_user(path, host);
     let has_users = owner.is_none() && has_user_column(path, &lines, host, plan)?;
     let is_alpine = (host.exists)("/etc/alpine-release");
     let real = (host.resolve)(path).unwrap_or_default();
-    let is_busybox = [parent(path), parent(&real)].contains(&"/etc/crontabs") || owner.is_some() && is_alpine;
+    let is_busybox = [parent(path), parent(&real)].contains(&"/etc/crontabs") || (owner.is_some() && is_alpine);
     let is_supercronic = lines.iter().any(|(_, line)| is_job(line) && split_schedule(line).0.year.is_some());
 
     let former = former_names(path, &lines, host);
@@ -219,7 +233,12 @@ pub(crate) fn translate(path: &str, text: &str, host: &Host<'_>, plan: &mut Plan
             continue;
         }
 
-        let (user, command) = if has_users { (Some(first_word(rest).0), first_word(rest).1) } else { (owner, rest) };
+        let (user, command) = if has_users {
+            let (user, command) = first_word(rest);
+            (Some(user), command)
+        } else {
+            (owner, rest)
+        };
         if is_field(first_word(command).0) {
             base::bail!("{place}: the schedule has too many fields, or no command; {FIVE_FIELDS}");
         }

@@ -20,6 +20,9 @@ mod tests;
 use host::{Context, Host};
 use plan::Plan;
 
+const RARER_SUPERVISOR_SECTIONS: [&str; 5] =
+    ["[unix_http_server]", "[inet_http_server]", "[supervisorctl]", "[rpcinterface:", "[fcgi-program:"];
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Format {
     /// A configuration of supervisord, or a part of one.
@@ -38,6 +41,9 @@ impl Format {
         let lines = || text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
         let has = |starts: &[&str]| lines().any(|line| starts.iter().any(|start| line.starts_with(start)));
         let name = host::file_name(path).to_ascii_lowercase();
+        let has_only_ini_comments = || has(&[";"]) && lines().all(|line| line.starts_with(';'));
+        let has_only_processes = || lines().next().is_some() && lines().all(|line| procfile::entry(line).is_some());
+        let is_yaml = || [".yaml", ".yml"].iter().any(|end| name.ends_with(end));
 
         if name.ends_with(".toml") || has(&["[unit.", "[Service]", "[Timer]"]) {
             Format::Table
@@ -47,19 +53,9 @@ impl Format {
             Format::Procfile
         } else if name.contains("crontab") || host::parent(path).ends_with("cron.d") || lines().any(crontab::is_job) {
             Format::Crontab
-        } else if has(&[
-            "[unix_http_server]",
-            "[inet_http_server]",
-            "[supervisorctl]",
-            "[rpcinterface:",
-            "[fcgi-program:",
-        ]) || has(&[";"]) && lines().all(|line| line.starts_with(';'))
-        {
+        } else if has(&RARER_SUPERVISOR_SECTIONS) || has_only_ini_comments() {
             Format::Supervisor
-        } else if lines().next().is_some()
-            && lines().all(|line| procfile::entry(line).is_some())
-            && ![".yaml", ".yml"].iter().any(|end| name.ends_with(end))
-        {
+        } else if has_only_processes() && !is_yaml() {
             Format::Procfile
         } else {
             Format::Table

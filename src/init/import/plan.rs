@@ -204,10 +204,9 @@ impl Plan {
     /// time counts twice, because PID 1 gives a unit that others wait for only half of the time that is left.
     pub fn budget_seconds(&self) -> Option<u64> {
         let programs = self.programs.iter().filter(|program| program.priority.is_some());
-        programs
-            .map(|program| 2 * u64::from(program.stop_seconds.max(STOP_SECONDS)))
-            .reduce(|sum, more| sum + more)
-            .map(|sum| sum.min(MAX_SECONDS.into()))
+        let times = programs.map(|program| 2 * u64::from(program.stop_seconds.max(STOP_SECONDS)));
+        let total = times.reduce(|sum, more| sum + more)?;
+        Some(total.min(MAX_SECONDS.into()))
     }
 
     /// The programs as a unit table. The server is its last unit, so that a caller can append keys to it.
@@ -242,7 +241,7 @@ impl Plan {
         // All programs wait for the same units, so they start in the order of the table.
         for program in &self.programs {
             let mut text = format!("[unit.{}]\n{}", key(&program.unit), program.keys);
-            // The pipes of a listener end with the server.
+            // A listener is bound to the server, because its pipes end with it. Any other helper is only wanted.
             let (binds, wants): (Vec<&str>, _) =
                 helpers.iter().partition(|name| **name == SERVER && program.pool.is_some());
             for (key, names) in [("binds", binds), ("wants", wants)] {

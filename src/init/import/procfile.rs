@@ -39,10 +39,12 @@ pub(crate) fn translate(path: &str, text: &str, host: &Host<'_>, plan: &mut Plan
         }
         let wrong = || format!("{place}: this is no line of a Procfile; write NAME: COMMAND{}", advice(line, 1));
         let (name, command) = entry(line).ok_or_else(wrong)?;
-        entries.insert(if name == RELEASE { 0 } else { entries.len() }, (place, name, command));
+        let position = if name == RELEASE { 0 } else { entries.len() };
+        entries.insert(position, (place, name, command));
     }
 
-    let env_file = Some(join(parent(path), ".env")).filter(|file| (host.exists)(file));
+    let env_path = join(parent(path), ".env");
+    let env_file = if (host.exists)(&env_path) { Some(env_path) } else { None };
     let port_in_file = match &env_file {
         Some(file) => inspect_env_file(file, host, plan)?,
         None => None,
@@ -73,8 +75,8 @@ pub(crate) fn translate(path: &str, text: &str, host: &Host<'_>, plan: &mut Plan
         if program.is_task {
             program.set_text("type", "oneshot");
             program.set("give-up", "{ after = 1, then = \"shutdown\" }");
-        } else {
-            variables.extend(ports.next().map(|port| ("PORT".to_owned(), port.to_string())));
+        } else if let Some(port) = ports.next() {
+            variables.insert("PORT".to_owned(), port.to_string());
         }
 
         // A process keeps its port, whichever others are chosen.

@@ -86,8 +86,14 @@ impl Server {
             return Vec::new();
         }
 
-        let file = self.log.iter().map(|log| format!("--copy={}", log.argument()));
-        file.chain((!self.is_silent).then(|| "--show".to_owned())).collect()
+        let mut options = Vec::new();
+        if let Some(log) = &self.log {
+            options.push(format!("--copy={}", log.argument()));
+        }
+        if !self.is_silent {
+            options.push("--show".to_owned());
+        }
+        options
     }
 }
 
@@ -119,6 +125,16 @@ impl Address {
     }
 }
 
+/// Decodes `USER:PASSWORD` from a value of `Authorization` with the scheme `Basic`.
+fn basic_credentials(header: &str) -> Option<String> {
+    let (scheme, encoded) = header.split_once(' ')?;
+    if !scheme.eq_ignore_ascii_case("basic") {
+        return None;
+    }
+    let bytes = STANDARD.decode(encoded.trim()).ok()?;
+    String::from_utf8(bytes).ok()
+}
+
 impl Login {
     /// The value of the header `Authorization`.
     pub fn header(&self) -> String {
@@ -127,9 +143,8 @@ impl Login {
 
     /// Whether `header`, a value of `Authorization`, has this login.
     pub fn admits(&self, header: &str) -> bool {
-        let encoded = header.split_once(' ').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("basic"));
-        let text = encoded.and_then(|(_, text)| String::from_utf8(STANDARD.decode(text.trim()).ok()?).ok());
-        let Some((user, password)) = text.as_ref().and_then(|text| text.split_once(':')) else { return false };
+        let Some(credentials) = basic_credentials(header) else { return false };
+        let Some((user, password)) = credentials.split_once(':') else { return false };
 
         // Hashes are compared, so that the time of the comparison does not reveal the start of the password.
         let hash = |text: &str| Sha1::from(text).digest().to_string();

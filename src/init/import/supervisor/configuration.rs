@@ -41,8 +41,9 @@ pub fn translate(files: &[(String, &str)], host: &Host<'_>, plan: &mut Plan) -> 
     let context = own_process(&main, host, plan)?;
 
     // Supervisor expands this value twice.
-    let mut variables =
-        main.define_variables(&main.expand("environment", &main.text("environment")?.unwrap_or_default())?)?;
+    let expanded_once = main.text("environment")?.unwrap_or_default();
+    let expanded_twice = main.expand("environment", &expanded_once)?;
+    let mut variables = main.define_variables(&expanded_twice)?;
     if let Some(locale) = locale::coerced(host) {
         variables.entry("LC_CTYPE".to_owned()).or_insert_with(|| locale.to_owned());
     }
@@ -120,7 +121,8 @@ fn include(ini: &mut Ini, directory: &str, host: &Host<'_>, plan: &mut Plan) -> 
             plan.note("[include]", &format!("no file matches {pattern}"));
         }
         for path in paths.iter().filter(|path| (host.list)(path).is_none()) {
-            ini.read(path, &(host.read)(path).map_err(|cause| format!("{place}: unable to include {cause}"))?)?;
+            let text = (host.read)(path).map_err(|cause| format!("{place}: unable to include {cause}"))?;
+            ini.read(path, &text)?;
         }
     }
 
@@ -131,8 +133,8 @@ fn include(ini: &mut Ini, directory: &str, host: &Host<'_>, plan: &mut Plan) -> 
     Ok(())
 }
 
-/// Whether it is usual that `pattern` has no match: its directory is itself a pattern, for directories that come later,
-/// or it has a wildcard and its directory is empty, as a new `conf.d` is.
+/// Whether `pattern` may match no file without a note. That is so if its directory has a wildcard, because such
+/// directories may come later. It is also so for a wildcard in an empty directory, such as a new `conf.d`.
 fn may_match_nothing(pattern: &str, host: &Host<'_>) -> bool {
     let directory = parent(pattern);
     is_pattern(directory) || (is_pattern(pattern) && (host.list)(directory).is_some_and(|names| names.is_empty()))
@@ -150,7 +152,8 @@ fn own_process(main: &Settings<'_>, host: &Host<'_>, plan: &mut Plan) -> base::R
     };
 
     for key in ["user", "pidfile", "minfds", "minprocs"] {
-        if context.helper.is_none() && main.take(key) && (key != "user" || plan.process.user.is_some()) {
+        let has_effect = key != "user" || plan.process.user.is_some();
+        if context.helper.is_none() && main.take(key) && has_effect {
             plan.note(&main.header(), &format!("only initctl run applies {key}; it is not in this table"));
         }
     }

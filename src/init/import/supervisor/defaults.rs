@@ -27,9 +27,11 @@ pub fn packaged_file(path: &str, host: &Host<'_>) -> Option<&'static str> {
     (!(host.exists)(path) && (host.exists)(parent(pattern))).then_some(text)
 }
 
-/// The default settings to read before `text`, which is the main file at `path`. A script may append to the package's
-/// main file, which is missing in this image. The result then lacks `[supervisord]`, which Supervisor would refuse, or
-/// has nothing to run. In both cases the package's settings are read first.
+/// The default settings to read before `text`, which is the main file at `path`.
+///
+/// A script may append to the package's main file. Without the package, the file then has only the appended part: it
+/// lacks `[supervisord]`, which Supervisor would refuse, or has nothing to run. In both cases the package's settings
+/// are read first.
 pub(super) fn preceding(path: &str, text: &str, host: &Host<'_>, plan: &mut Plan) -> base::Result<Ini> {
     let mut main_file = Ini::default();
     let mut before = Ini::default();
@@ -39,7 +41,7 @@ pub(super) fn preceding(path: &str, text: &str, host: &Host<'_>, plan: &mut Plan
     main_file.read(path, text)?;
     let has = |start: &str| main_file.sections.iter().any(|section| section.name.starts_with(start));
     let omits_files = !has("include") && !host.glob(pattern).is_empty();
-    if !has("supervisord") || omits_files && !has("program:") {
+    if !has("supervisord") || (omits_files && !has("program:")) {
         before.read(path, packaged)?;
     } else if omits_files {
         plan.note(path, &format!("{pattern} is not read; to run those programs, add [include] with files={pattern}"));

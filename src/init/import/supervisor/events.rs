@@ -95,7 +95,7 @@ impl Observer {
             let Some(first_start) = process.unit.first_start_us else { continue };
             let key = (process.unit.name.clone(), first_start);
             let mut run = former.remove(&key).unwrap_or_default();
-            run.follow(process, status.written, &mut changes);
+            run.collect_changes(process, status.written, &mut changes);
             self.runs.insert(key, run);
         }
         changes.sort_by_key(|(at, _)| *at);
@@ -125,7 +125,7 @@ fn is_exit(entry: &HistoryEntry) -> bool {
 
 impl Run {
     /// Adds the unreported changes of `process` to `changes`, each with its time.
-    fn follow(&mut self, process: Process<'_>, now: u64, changes: &mut Vec<(u64, Event)>) {
+    fn collect_changes(&mut self, process: Process<'_>, now: u64, changes: &mut Vec<(u64, Event)>) {
         let unit = process.unit;
         // The history is split at each start. The last part is run number `restarts + 1`.
         let runs: Vec<_> = unit.history.chunk_by(|_, next| next.state != UnitState::Starting).collect();
@@ -140,7 +140,11 @@ impl Run {
             }
 
             let current_pid = if later.is_empty() { unit.pid } else { None };
-            self.pid = entries.iter().find_map(|entry| entry.pid).or(current_pid).unwrap_or(self.pid);
+            let recorded_pid = entries.iter().find_map(|entry| entry.pid);
+            if let Some(pid) = recorded_pid.or(current_pid) {
+                self.pid = pid;
+            }
+
             // The status says only whether the last start has failed. After a later exit, that is unknown for this run.
             let has_later_exit = later.iter().copied().flatten().any(is_exit);
             let has_failed = if has_later_exit { None } else { Some(unit.failed_starts.is_some()) };
@@ -170,15 +174,15 @@ impl Run {
         let end = entries.iter().find(|entry| is_exit(entry) || is_stop(entry) || is_idle(entry));
         let idle = entries.iter().find(is_idle);
         let running_at = self.started + u64::from(program.start_seconds) * 1000;
-        let has_lasted = self.reported.contains(&State::Running)
-            || entries.iter().any(|entry| entry.state == UnitState::Up) && end.map_or(now, |end| end.at) >= running_at;
+        let was_up = entries.iter().any(|entry| entry.state == UnitState::Up);
+        let ran_until = end.map_or(now, |end| end.at);
+        let has_lasted = self.reported.contains(&State::Running) || (was_up && ran_until >= running_at);
+        let is_failed_start = has_failed.unwrap_or(!has_lasted);
 
         let mut states = vec![(self.started, State::Starting)];
         match end {
             // The start has failed.
-            Some(end)
-                if is_exit(end) && has_failed.unwrap_or(!has_lasted) || self.reported.contains(&State::Backoff) =>
-            {
+            Some(end) if (is_exit(end) && is_failed_start) || self.reported.contains(&State::Backoff) => {
                 states.push((end.at, State::Backoff));
                 match (end.state, idle) {
                     (UnitState::Failed, _) => states.push((end.at, State::Fatal)),
@@ -192,7 +196,9 @@ impl Run {
             }
             // The program still runs, or was stopped on request.
             _ => {
-                states.extend(has_lasted.then_some((running_at, State::Running)));
+                if has_lasted {
+                    states.push((running_at, State::Running));
+                }
                 states.extend(end.map(|end| (end.at, State::Stopping)));
                 states.extend(idle.map(|idle| (idle.at, State::Stopped)));
             }
@@ -212,7 +218,8 @@ impl Run {
 
         let Program { name, group, exit_codes, start_seconds, .. } = program;
         let has_ended = matches!(state, State::Exited | State::Fatal);
-        let exit_status = has_ended.then(|| exit.map_or(0, shell_status).max(1));
+        // If a listener ends the container for this event, the container fails even after exit 0.
+        let exit_status = if has_ended { Some(exit.map_or(0, shell_status).max(1)) } else { None };
         let (exit, is_expected) = match exit {
             Some(ExitReason::Code(code)) => (format!("exit status {code}"), exit_codes.contains(&code)),
             Some(ExitReason::Signal { signal, .. }) => (format!("terminated by SIG{}", signal::name(signal)), false),

@@ -43,10 +43,11 @@ impl Ini {
 
     /// The index of the section `name`, which is added if it is new.
     pub fn open(&mut self, name: &str, place: &str) -> usize {
-        self.sections.iter().position(|section| section.name == name).unwrap_or_else(|| {
-            self.sections.push(Section { name: name.to_owned(), place: place.to_owned(), ..Section::default() });
-            self.sections.len() - 1
-        })
+        if let Some(index) = self.sections.iter().position(|section| section.name == name) {
+            return index;
+        }
+        self.sections.push(Section { name: name.to_owned(), place: place.to_owned(), ..Section::default() });
+        self.sections.len() - 1
     }
 
     /// Sets `key` in the section with this index.
@@ -67,7 +68,10 @@ impl Ini {
         for (whole, number) in text.lines().zip(1..) {
             let line = without_comment(whole).trim();
             if line.is_empty() {
-                blanks += usize::from(whole.trim().is_empty());
+                // A value that continues keeps its blank lines, but not its comment lines.
+                if whole.trim().is_empty() {
+                    blanks += 1;
+                }
                 continue;
             }
 
@@ -110,10 +114,15 @@ impl Ini {
 /// Cuts `line` at a `;` or `#` that follows a blank, even in quotes. Like Python, it tries the first `;` and the first
 /// `#`, then the second of each, and so on. So the cut is not always at the leftmost sign.
 fn without_comment(line: &str) -> &str {
-    // The first occurrence of `sign` that begins a comment: its number among the occurrences, and its offset.
-    let start = |sign: char| {
-        let mut positions = line.match_indices(sign).map(|(at, _)| at).enumerate();
-        positions.find(|(_, at)| line[..*at].chars().next_back().is_none_or(char::is_whitespace))
-    };
-    [start(';'), start('#')].into_iter().flatten().min().map_or(line, |(_, at)| &line[..at])
+    let starts = [comment_start(line, ';'), comment_start(line, '#')];
+    match starts.into_iter().flatten().min() {
+        Some((_, offset)) => &line[..offset],
+        None => line,
+    }
+}
+
+/// The first occurrence of `sign` that begins a comment: its number among the occurrences, and its offset.
+fn comment_start(line: &str, sign: char) -> Option<(usize, usize)> {
+    let mut positions = line.match_indices(sign).map(|(at, _)| at).enumerate();
+    positions.find(|(_, at)| line[..*at].chars().next_back().is_none_or(char::is_whitespace))
 }

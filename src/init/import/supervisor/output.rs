@@ -51,10 +51,7 @@ pub fn translate(
     program.has_no_log = has_stream || helper_handles_all;
     if program.has_no_log {
         program.set_text("log", "inherit");
-    } else if let Some(keys) = sinks.iter().find_map(|sink| match sink {
-        Sink::Automatic(keys) if !keys.is_empty() => Some(keys),
-        _ => None,
-    }) {
+    } else if let Some(keys) = sinks.iter().find_map(rotation_keys) {
         program.set("log", format!("{{ {} }}", keys.join(", ")));
     }
 
@@ -78,6 +75,13 @@ pub fn translate(
         options.push(format!("--{stream}={path}"));
     }
     Ok(options)
+}
+
+fn rotation_keys(sink: &Sink) -> Option<&[String]> {
+    match sink {
+        Sink::Automatic(keys) if !keys.is_empty() => Some(keys.as_slice()),
+        _ => None,
+    }
 }
 
 /// An automatic log that `logd` does not write.
@@ -115,15 +119,22 @@ fn sink(
         "/proc/1/fd/1" | "/proc/1/fd/2" => Sink::Stream(word),
         "" | "none" | "off" | "/dev/null" if !is_copied => Sink::Nothing,
         "" | "none" | "off" | "/dev/null" | "auto" | "syslog" => {
-            // The size in KiB. 0 means unlimited, and PID 1 accepts from 64 KiB to 1 GiB.
-            let size = size.map(|bytes| if bytes == 0 { u64::MAX } else { bytes >> 10 });
-            let possible = size.map(|size| size.clamp(64, 1 << 20));
-            let keep = settings.take(&backups_key).then(|| format!("keep = {}", backups.min(99)));
-            Sink::Automatic(possible.map(|size| format!("size = \"{size}K\"")).into_iter().chain(keep).collect())
+            let mut keys = Vec::new();
+            if let Some(bytes) = size {
+                // 0 means unlimited, and PID 1 accepts from 64 KiB to 1 GiB.
+                let kib = if bytes == 0 { u64::MAX } else { bytes >> 10 };
+                keys.push(format!("size = \"{}K\"", kib.clamp(64, 1 << 20)));
+            }
+            if settings.take(&backups_key) {
+                keys.push(format!("keep = {}", backups.min(99)));
+            }
+            Sink::Automatic(keys)
         }
         _ => {
-            let in_home = context.variables.get("HOME").zip(path.strip_prefix("~/"));
-            let (directory, path) = in_home.unwrap_or((&context.directory, &path));
+            let (directory, path) = match (context.variables.get("HOME"), path.strip_prefix("~/")) {
+                (Some(home), Some(below_home)) => (home, below_home),
+                _ => (&context.directory, path.as_str()),
+            };
             match join(directory, path) {
                 path if (shared.host.is_stream)(&path) => Sink::Stream(path),
                 path => Sink::File(LogFile { is_shown, ..LogFile::new(path, size.unwrap_or(50 << 20), backups) }),

@@ -109,10 +109,11 @@ fn complete_process(
         argv.drain(..2);
     }
 
-    let has_shell = argv.iter().any(|word| file_name(word).ends_with("sh") && !word.ends_with(".sh") || word == "-c");
+    let is_shell = |word: &String| file_name(word).ends_with("sh") && !word.ends_with(".sh");
+    let has_shell = argv.iter().any(|word| is_shell(word) || word == "-c");
     let is_shell_syntax =
         |word: &String| ["&&", "||", "|", ">", ">>", "2>&1"].contains(&word.as_str()) || variable(word).is_some();
-    if !is_program(&argv[0]) || !has_shell && argv.iter().any(is_shell_syntax) {
+    if !is_program(&argv[0]) || (!has_shell && argv.iter().any(is_shell_syntax)) {
         plan.note(
             &settings.header(),
             "no shell reads command, as under supervisord; write sh -c '...' for $X, && or cd",
@@ -135,7 +136,10 @@ fn complete_process(
     restarts::translate(&settings, &mut program)?;
     start_and_stop(&settings, is_proxied && context.helper.is_none(), &mut program)?;
 
-    let url = settings.text("serverurl")?.filter(|url| !url.eq_ignore_ascii_case("auto")).or(shared.server_url.clone());
+    let url = match settings.text("serverurl")? {
+        Some(url) if !url.eq_ignore_ascii_case("auto") => Some(url),
+        _ => shared.server_url.clone(),
+    };
     let mut variables = BTreeMap::new();
     for (name, value) in [
         ("SUPERVISOR_ENABLED", "1"),

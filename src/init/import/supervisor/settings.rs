@@ -79,7 +79,9 @@ impl<'a> Settings<'a> {
     /// The value of `key`, which `parse` gets in lower case. `expected` describes a valid one.
     pub fn parsed<T>(&self, key: &str, expected: &str, parse: fn(&str) -> Option<T>) -> base::Result<Option<T>> {
         let wrong = || self.mistake(key, format!("its value is not valid; write {expected}"));
-        self.text(key)?.map(|text| parse(text.to_lowercase().trim()).ok_or_else(wrong)).transpose()
+        let Some(text) = self.text(key)? else { return Ok(None) };
+        let value = parse(text.to_lowercase().trim()).ok_or_else(wrong)?;
+        Ok(Some(value))
     }
 
     pub fn flag(&self, key: &str, default: bool) -> base::Result<bool> {
@@ -92,14 +94,16 @@ impl<'a> Settings<'a> {
 
     /// A number of things or of seconds. A negative one acts as 0 in Supervisor.
     pub fn count(&self, key: &str, default: u32) -> base::Result<u32> {
-        Ok(u32::try_from(self.integer(key, default.into())?.max(0)).unwrap_or(u32::MAX))
+        let number = self.integer(key, default.into())?;
+        Ok(u32::try_from(number.max(0)).unwrap_or(u32::MAX))
     }
 
     pub fn size(&self, key: &str) -> base::Result<Option<u64>> {
         self.parsed(key, "a size such as 0, 500KB or 50MB", |text| {
             let units = [("kb", 10), ("mb", 20), ("gb", 30), ("", 0)];
             let (digits, shift) = units.iter().find_map(|(unit, shift)| Some((text.strip_suffix(unit)?, shift)))?;
-            digits.trim().parse::<i64>().ok()?.max(0).unsigned_abs().checked_mul(1_u64 << shift)
+            let number: i64 = digits.trim().parse().ok()?;
+            number.max(0).unsigned_abs().checked_mul(1_u64 << shift)
         })
     }
 

@@ -15,7 +15,10 @@ pub fn socket(settings: &Settings<'_>, host: &Host<'_>) -> base::Result<Socket> 
     let octal = |text: &str| u32::from_str_radix(text.trim_start_matches("0o"), 8).ok();
     let mode = settings.parsed("chmod", "an octal number such as 0770", octal)?.unwrap_or(0o700);
     let unknown = || settings.mistake("chown", "the image has no such user or group; write USER or USER:GROUP");
-    let owner = settings.text("chown")?.map(|text| owner(&text, host).ok_or_else(unknown)).transpose()?;
+    let owner = match settings.text("chown")? {
+        Some(text) => Some(parse_owner(&text, host).ok_or_else(unknown)?),
+        None => None,
+    };
     Ok(Socket { address, login: login(settings)?, mode, owner })
 }
 
@@ -25,11 +28,11 @@ pub fn login(settings: &Settings<'_>) -> base::Result<Option<Login>> {
         return Ok(None);
     }
     let login = Login { user: settings.required("username")?, password: settings.required("password")? };
-    Ok(Some(login).filter(|login| !login.user.is_empty()))
+    if login.user.is_empty() { Ok(None) } else { Ok(Some(login)) }
 }
 
 /// Parses `USER` or `USER:GROUP`.
-fn owner(text: &str, host: &Host<'_>) -> Option<(u32, Option<u32>)> {
+fn parse_owner(text: &str, host: &Host<'_>) -> Option<(u32, Option<u32>)> {
     let uid = |name: &str| name.parse().ok().or_else(|| Some(host.user(name)?.uid));
     let Some((user, group)) = text.split_once(':') else { return Some((uid(text)?, None)) };
     let groups = (host.read)("/etc/group").unwrap_or_default();

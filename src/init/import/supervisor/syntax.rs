@@ -7,7 +7,7 @@ const QUOTES: [char; 2] = ['"', '\''];
 const UNCLOSED: &str = "a quotation is not closed; close it, and note that ; or # after a blank begins a comment";
 /// The expansions that are numbers.
 const NUMBERS: [&str; 2] = ["process_num", "numprocs"];
-/// The kernel passes no longer argument or variable to a program.
+/// The kernel's limit on one argument or variable of a program.
 const MAX_VALUE_BYTES: usize = 128 << 10;
 
 /// Replaces `%%`, and each expansion such as `%(ENV_HOME)s` or `%(process_num)02d`.
@@ -110,7 +110,10 @@ pub fn variables(text: &str) -> base::Result<BTreeMap<String, String>> {
 
     while let Some(letter) = letters.next() {
         match tokens.last_mut() {
-            _ if letter == '#' => letters = letters.as_str().split_once('\n').unwrap_or_default().1.chars(),
+            _ if letter == '#' => {
+                let (_comment, next_lines) = letters.as_str().split_once('\n').unwrap_or_default();
+                letters = next_lines.chars();
+            }
             _ if BLANKS.contains(&letter) => in_word = false,
             Some(word) if in_word && (is_plain(letter) || QUOTES.contains(&letter)) => word.push(letter),
             _ if QUOTES.contains(&letter) => {

@@ -104,19 +104,21 @@ fn read(value: Node<'_, '_>) -> Option<Value> {
     }
     let typed = value.first_element_child().unwrap_or(value);
     let text = typed.text().unwrap_or_default();
-    let member = |member| {
-        let name = child(member, "name")?.text()?;
-        let value = read(child(member, "value")?)?;
-        Some((name.to_owned(), value))
-    };
     match typed.tag_name().name() {
         "value" | "string" => Some(text.into()),
         "int" | "i4" | "i8" => text.trim().parse::<i64>().ok().map(Value::from),
         "boolean" => Some((text.trim() == "1").into()),
         "array" => elements(child(typed, "data")?).map(read).collect(),
-        "struct" => elements(typed).map(member).collect(),
+        "struct" => elements(typed).map(read_member).collect(),
         _ => None,
     }
+}
+
+/// Reads the name and the value of a member of a struct.
+fn read_member(member: Node<'_, '_>) -> Option<(String, Value)> {
+    let name = child(member, "name")?.text()?;
+    let value = read(child(member, "value")?)?;
+    Some((name.to_owned(), value))
 }
 
 pub fn call(method: &str, parameters: &[Value]) -> String {
