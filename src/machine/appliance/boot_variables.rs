@@ -65,10 +65,11 @@ pub fn add_entry(variables: &Variables, esp: &Partition, loader: &str, present: 
     let number = existing.or_else(|| (0..=u16::MAX).find(is_free)).ok_or("it has no free number")?;
 
     let is_dead = |other: &u16| *other != number && entry(variables, *other).is_some_and(|it| is_orphan(it, present));
-    let kept = order.iter().copied().filter(|other| !is_dead(other));
-    let new_order = [number].into_iter().chain(kept).flat_map(u16::to_le_bytes).collect();
+    let mut new_order = vec![number];
+    new_order.extend(order.iter().copied().filter(|other| !is_dead(other)));
+    let order_bytes = new_order.into_iter().flat_map(u16::to_le_bytes).collect();
 
-    let mut writes = vec![(name_of(number), option), (ORDER.to_owned(), new_order)];
+    let mut writes = vec![(name_of(number), option), (ORDER.to_owned(), order_bytes)];
     writes.extend(used.into_iter().filter(is_dead).map(|dead| (name_of(dead), Vec::new())));
     Ok(writes)
 }
@@ -91,7 +92,8 @@ fn name_of(number: u16) -> String {
 
 /// The number in the name of an entry.
 fn number_of(name: &str) -> Option<u16> {
-    u16::from_str_radix(name.strip_prefix("Boot").filter(|digits| digits.len() == 4)?, 16).ok()
+    let digits = name.strip_prefix("Boot")?;
+    if digits.len() == 4 { u16::from_str_radix(digits, 16).ok() } else { None }
 }
 
 fn entry(variables: &Variables, number: u16) -> Option<&[u8]> {

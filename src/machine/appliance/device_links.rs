@@ -18,10 +18,12 @@ pub struct Usb {
 
 impl Usb {
     fn id(&self) -> String {
-        let is_valid = |serial: &&String| serial.bytes().all(|byte| (0x20..=0x7f).contains(&byte) && byte != b',');
-        let serial = self.serial.iter().filter(is_valid).filter(|serial| !serial.trim().is_empty());
-        let parts = [&self.vendor, &self.model].into_iter().chain(serial);
-        format!("usb-{}", Vec::from_iter(parts.map(|part| encode(part))).join("_"))
+        let is_valid = |serial: &str| serial.bytes().all(|byte| (0x20..=0x7f).contains(&byte) && byte != b',');
+        let product = format!("usb-{}_{}", encode(&self.vendor), encode(&self.model));
+        match self.serial.as_deref() {
+            Some(serial) if is_valid(serial) && !serial.trim().is_empty() => format!("{product}_{}", encode(serial)),
+            _ => product,
+        }
     }
 
     /// The name of a serial port. A modem of the class ACM has no `port`.
@@ -81,7 +83,8 @@ impl Disk {
     fn ata_text(&self, range: std::ops::Range<usize>) -> Option<String> {
         let words = self.ata_page.get(IDENTIFY_OFFSET..)?.get(range)?;
         let bytes = Vec::from_iter(<[u8]>::chunks(words, 2).flat_map(|word| word.iter().rev().copied()));
-        Some(encode(&String::from_utf8_lossy(&bytes))).filter(|text| !text.is_empty())
+        let text = encode(&String::from_utf8_lossy(&bytes));
+        if text.is_empty() { None } else { Some(text) }
     }
 }
 

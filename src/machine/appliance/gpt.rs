@@ -30,7 +30,8 @@ pub enum Copy {
 /// Reads one copy; `None` if it is missing or damaged. `read` gets an offset and a length in bytes.
 pub fn decode(copy: Copy, sectors: u64, read: &impl Fn(u64, usize) -> Option<Vec<u8>>) -> Option<Table> {
     let sector = if copy == Copy::Primary { 1 } else { sectors.checked_sub(1)? };
-    let header = GPTHeader::read_from(&mut Cursor::new(read(sector.checked_mul(SECTOR_BYTES)?, 512)?)).ok()?;
+    let header_bytes = read(sector.checked_mul(SECTOR_BYTES)?, 512)?;
+    let header = GPTHeader::read_from(&mut Cursor::new(header_bytes)).ok()?;
     if header.size_of_partition_entry != ENTRY_BYTES || header.number_of_partition_entries > MAX_ENTRIES {
         return None;
     }

@@ -235,17 +235,18 @@ impl Install {
         }
 
         let mut table = source_table.with_guids(&self.guids);
-        table
-            .partitions
-            .retain(|number, _| [ESP, CONFIG].contains(number) || (*number == BIOS && source_table.bios().is_some()));
+        let copied: &[u32] = if source_table.bios().is_some() { &[ESP, CONFIG, BIOS] } else { &[ESP, CONFIG] };
+        table.partitions.retain(|number, _| copied.contains(number));
         let resumed_guid: Option<Guid> = if resumes { facts.named_by(Marker::Preparing) } else { None };
         let guid = resumed_guid.unwrap_or(self.guids.data);
 
         let start = table.data_start().ok_or_else(|| Refusal::SourceDamaged(request.source.clone()))?;
         let needed = request.data_bytes.saturating_mul(2).saturating_add(SPARE_BYTES);
         let fits = |table: &Table| table.get(DATA).is_some_and(|data| data.bytes() >= needed);
-        let too_small = || Refusal::TooSmall(path(), start.saturating_mul(SECTOR_BYTES).saturating_add(needed));
-        table.with_data(disk.sectors, guid, DATA_NAME).filter(fits).ok_or_else(too_small)
+        match table.with_data(disk.sectors, guid, DATA_NAME) {
+            Some(table) if fits(&table) => Ok(table),
+            _ => Err(Refusal::TooSmall(path(), start.saturating_mul(SECTOR_BYTES).saturating_add(needed))),
+        }
     }
 
     /// The actions that partition the target and copy the image and the configuration to it.

@@ -104,7 +104,10 @@ pub fn refusal_record(permission: Permission, machine_ids: &[String]) -> String 
 /// The record of the last refusal, for which `install` had the value `word`. 0.3.0 stores only the word, and leaves an
 /// older `record` in place, so a record that begins with another word is ignored.
 pub fn last_refusal(word: String, record: Option<String>) -> String {
-    record.filter(|record| record.lines().next() == Some(&word)).unwrap_or(word)
+    match record {
+        Some(record) if record.lines().next() == Some(word.as_str()) => record,
+        _ => word,
+    }
 }
 
 /// A device on the PCI bus.

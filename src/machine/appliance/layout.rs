@@ -159,8 +159,10 @@ impl Table {
 
     /// The first sector of the data partition, also if the table lacks it.
     pub fn data_start(&self) -> Option<u64> {
-        let after_config = || self.get(CONFIG)?.end.checked_next_multiple_of(ALIGNMENT_SECTORS);
-        self.get(DATA).map(|data| data.start).or_else(after_config)
+        match self.get(DATA) {
+            Some(data) => Some(data.start),
+            None => self.get(CONFIG)?.end.checked_next_multiple_of(ALIGNMENT_SECTORS),
+        }
     }
 
     /// The sector before which the data partition must end, on a disk of `sectors`.
@@ -184,8 +186,11 @@ impl Table {
     /// This table with new GUIDs for the disk and the partitions of the image.
     pub fn with_guids(&self, guids: &NewGuids) -> Table {
         let mut table = Table { guid: guids.disk, ..self.clone() };
-        let bios = self.bios().map(|_| (BIOS, guids.bios));
-        for (number, guid) in [(ESP, guids.esp), (CONFIG, guids.config)].into_iter().chain(bios) {
+        let mut changes = vec![(ESP, guids.esp), (CONFIG, guids.config)];
+        if self.bios().is_some() {
+            changes.push((BIOS, guids.bios));
+        }
+        for (number, guid) in changes {
             table.partitions.entry(number).and_modify(|partition| partition.guid = guid);
         }
         table

@@ -72,8 +72,8 @@ pub fn parse(command: &str, arguments: &[&str]) -> base::Result<Option<(Goal, Ur
                 'p' | 'P' => goal = Goal::PowerOff,
                 'r' => goal = Goal::Reboot,
                 'H' => goal = Goal::Halt,
-                // `shutdown -h` powers off unless -H is given. For the other commands sysvinit parks the disks, and with
-                // -i takes the interfaces down, which the kernel does anyway.
+                // `shutdown` powers off unless -H or -r is given, also without -h. With sysvinit's other
+                // commands, -h parks the disks and -i takes the interfaces down. The kernel does both anyway.
                 'h' | 'i' => {}
                 _ => return Err(unknown(&format!("-{letter}")).into()),
             }
@@ -100,8 +100,8 @@ pub const INPUT_EVENT_BYTES: usize = 2 * size_of::<usize>() + 8;
 pub fn has_power_key(bitmap: &str) -> bool {
     let index = u32::from(KEY_POWER) / usize::BITS;
     let bit = u32::from(KEY_POWER) % usize::BITS;
-    let word = bitmap.split_whitespace().rev().nth(index as usize);
-    word.and_then(|word| usize::from_str_radix(word, 16).ok()).is_some_and(|word| word >> bit & 1 == 1)
+    let Some(digits) = bitmap.split_whitespace().rev().nth(index as usize) else { return false };
+    usize::from_str_radix(digits, 16).is_ok_and(|word| (word >> bit) & 1 == 1)
 }
 
 /// Whether the bytes that were read from an event device contain a press of the power key.

@@ -147,8 +147,10 @@ impl Boot {
         phase: DataPhase,
         announcement: String,
     ) -> Step<Outcome> {
-        let table = table.ok_or_else(|| "there is no space after the partition config".into());
-        match table.and_then(|table| write_table(disk, &table)) {
+        let Some(table) = table else {
+            return self.fail_partitioning(disk, "there is no space after the partition config");
+        };
+        match write_table(disk, &table) {
             Ok(writes) => {
                 let reread = vec![Action::RereadPartitions(disk.path.clone())];
                 self.step(phase, [vec![Action::Announce(announcement)], writes, reread].concat())

@@ -184,12 +184,11 @@ impl Boot {
             Err(end) => return end,
         };
 
-        let sector = stick.partition(ESP).zip(target.partition(ESP)).map(|(from, to)| Range {
-            from: from.offset(),
-            to: to.offset(),
-            bytes: SECTOR_BYTES,
-        });
-        let copy = Action::CopyRanges(stick.path.clone(), target.path.clone(), sector.into_iter().collect());
+        let boot_sector = match (stick.partition(ESP), target.partition(ESP)) {
+            (Some(from), Some(to)) => vec![Range { from: from.offset(), to: to.offset(), bytes: SECTOR_BYTES }],
+            _ => Vec::new(),
+        };
+        let copy = Action::CopyRanges(stick.path.clone(), target.path.clone(), boot_sector);
         self.relocate(
             RelocationPhase::MakeBootable(target.path.clone()),
             vec![copy, Action::Flush(target.path.clone())],

@@ -91,8 +91,11 @@ impl Boot {
     /// The disk with the node, or the end of the boot if it has vanished.
     pub(super) fn node_disk<'a>(&mut self, facts: &'a Facts) -> Result<&'a Disk, Step<Outcome>> {
         let path = self.node_disk.clone().unwrap_or_default();
-        let cause = || format!("{} has vanished during the boot: check its cable and its port", path.display());
-        facts.disk(&path).ok_or_else(|| self.end_in_memory(cause(), Vec::new()))
+        if let Some(disk) = facts.disk(&path) {
+            return Ok(disk);
+        }
+        let cause = format!("{} has vanished during the boot: check its cable and its port", path.display());
+        Err(self.end_in_memory(cause, Vec::new()))
     }
 }
 

@@ -136,11 +136,13 @@ impl Section {
 /// Splits `text` behind the last character that fits into `columns`.
 fn split_at_column(text: &str, columns: usize) -> (&str, &str) {
     let mut used = 0;
-    let overflow = text.char_indices().find(|(_, letter)| {
+    for (at, letter) in text.char_indices() {
         used += width(letter.encode_utf8(&mut [0; 4]));
-        used > columns
-    });
-    overflow.and_then(|(at, _)| text.split_at_checked(at)).unwrap_or((text, ""))
+        if used > columns {
+            return text.split_at_checked(at).unwrap_or((text, ""));
+        }
+    }
+    (text, "")
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -158,15 +160,18 @@ impl Page {
         let footer_rows = usize::from(footer.is_some());
         let available = rows.saturating_sub(1 + footer_rows);
         let wanted: usize = sections.iter().map(|section| section.lines.len()).sum();
-        // The empty line between two sections, if there is room for all of them.
-        let gap = (wanted + sections.len() + footer_rows <= available).then(|| Line::plain(""));
+        // An empty line precedes each section and the footer, if there is room for all of these lines.
+        let gap_rows = sections.len() + footer_rows;
+        let gap = if wanted + gap_rows <= available { Some(Line::plain("")) } else { None };
 
         // In each round, a section gets as many further rows as its weight says.
-        let mut shares = vec![0; sections.len()];
+        let mut shares = vec![0_usize; sections.len()];
         let mut left = available.min(wanted);
         while left > 0 {
             for (share, section) in shares.iter_mut().zip(&sections) {
-                let more = section.weight.min(section.lines.len() - *share).min(left);
+                let missing = section.lines.len() - *share;
+                let offered = section.weight.min(left);
+                let more = missing.min(offered);
                 *share += more;
                 left -= more;
             }
@@ -175,7 +180,8 @@ impl Page {
         let mut lines = vec![title];
         for (mut section, share) in sections.into_iter().zip(shares) {
             section.shorten(share);
-            lines.extend(gap.clone().into_iter().chain(section.lines));
+            lines.extend(gap.clone());
+            lines.extend(section.lines);
         }
         if let Some(footer) = footer {
             lines.extend(gap);

@@ -277,7 +277,8 @@ impl Facts {
         }
         for unit in down {
             let colour = if unit.has_failed() { Colour::Red } else { Colour::Yellow };
-            let why = unit.last_line.as_ref().or(unit.why.as_ref()).map(|why| format!(": {why}")).unwrap_or_default();
+            let cause = unit.last_line.as_ref().or(unit.why.as_ref());
+            let why = cause.map(|why| format!(": {why}")).unwrap_or_default();
             section.add_item(colour, &format!("{} {}{why}", unit.name, unit.state.word()));
         }
         section

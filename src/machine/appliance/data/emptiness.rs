@@ -27,17 +27,20 @@ pub enum Bytes {
 
 /// Samples a disk of `size` bytes. `read` gets an offset and a length.
 pub fn examine(size: u64, read: impl Fn(u64, usize) -> Option<Vec<u8>>) -> Bytes {
-    let known_places =
-        [(0, END_BYTES), (size.saturating_sub(END_BYTES), END_BYTES), (BACKUP_SUPERBLOCK_OFFSET, 2 * MIB)];
-    // The samples are evenly spaced, and begin at a multiple of 1 MiB.
-    let spread = (1..SAMPLES).map(|index| (size / SAMPLES * index / MIB * MIB, SAMPLE_BYTES));
+    // Each sample is an offset and a length, with the verdict that applies if those bytes are not all zeros.
+    let mut samples = vec![
+        (0, FIRST_BLOCK_BYTES, Bytes::Data),
+        (0, END_BYTES, Bytes::ZerosAtStart),
+        (size.saturating_sub(END_BYTES), END_BYTES, Bytes::ZerosAtStart),
+        (BACKUP_SUPERBLOCK_OFFSET, 2 * MIB, Bytes::ZerosAtStart),
+    ];
+    // The other samples are evenly spaced, and begin at a multiple of 1 MiB.
+    for index in 1..SAMPLES {
+        let offset = size / SAMPLES * index;
+        samples.push((offset - offset % MIB, SAMPLE_BYTES, Bytes::ZerosAtStart));
+    }
 
-    // Each sample is a range, with the verdict that applies if the range is not all zeros.
-    let first = [((0, FIRST_BLOCK_BYTES), Bytes::Data)];
-    let later = known_places.into_iter().chain(spread).map(|range| (range, Bytes::ZerosAtStart));
-    let samples = first.into_iter().chain(later);
-
-    for ((offset, length), verdict) in samples {
+    for (offset, length, verdict) in samples {
         if offset >= size {
             continue;
         }

@@ -75,7 +75,8 @@ impl Applied {
         let network = if seed.invalid.contains(&Setting::Network) {
             self.network.clone()
         } else {
-            Some(seed.network.keys.digests()).filter(|digests| !digests.is_empty())
+            let digests = seed.network.keys.digests();
+            if digests.is_empty() { None } else { Some(digests) }
         };
 
         // After a rollback, 0.1.0c must find the digest of its own translation.
@@ -110,9 +111,10 @@ pub fn merge(current: &[u8], before: &Applied, seed: &mut Seed) -> base::Result<
     let volume_keys = NodeYaml::parse(volume_file).login.keys;
     let old_keys = NodeYaml::parse(base).login.keys;
     let mut keys = old_keys.clone();
-    // The SSH keys that the volume has withdrawn are removed, and its new keys are added.
-    keys.retain(|key| after.keys.contains(key) || volume_keys.contains(key) || !before.keys.contains(key));
-    keys.extend(after.keys.iter().filter(|key| !before.keys.contains(key) && !old_keys.contains(key)).cloned());
+    let is_withdrawn = |key: &String| before.keys.contains(key) && !after.keys.contains(key);
+    let is_new = |key: &&String| !before.keys.contains(key) && !old_keys.contains(key);
+    keys.retain(|key| !is_withdrawn(key) || volume_keys.contains(key));
+    keys.extend(after.keys.iter().filter(is_new).cloned());
 
     let mut dropped = Vec::new();
     let merged = tree::edit(base, |file| {
@@ -123,7 +125,8 @@ pub fn merge(current: &[u8], before: &Applied, seed: &mut Seed) -> base::Result<
             let is_untouched = old.is_some() && present.as_ref() == old;
             let has_changed = after.settings.get(&setting) != old;
             if has_changed && (new.is_some() || is_untouched) {
-                set_key(file, section, key, new.or(get_key(volume_tree.get(section), key)).cloned());
+                let in_volume_file = get_key(volume_tree.get(section), key);
+                set_key(file, section, key, new.or(in_volume_file).cloned());
             }
         }
 

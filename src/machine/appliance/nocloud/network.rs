@@ -169,15 +169,21 @@ impl Link {
 
         self.gateways.dedup();
         let word = if self.has_dhcp4 { "dhcp" } else { "none" };
-        let address = if self.addresses.is_empty() { word.into() } else { self.addresses.into() };
+        let address: Value = if self.addresses.is_empty() { word.into() } else { self.addresses.into() };
         let routes: Vec<Value> = self.routes.iter().map(|(to, via)| json!({"to": to, "via": via})).collect();
-        let keys = [
-            ("address", Some(address)),
-            ("gateway", (!self.gateways.is_empty()).then(|| self.gateways.into())),
-            ("routes", (!routes.is_empty()).then(|| routes.into())),
-            ("mtu", self.mtu),
-        ];
-        keys.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?))).collect()
+
+        let mut keys = Map::new();
+        keys.insert("address".to_owned(), address);
+        if !self.gateways.is_empty() {
+            keys.insert("gateway".to_owned(), self.gateways.into());
+        }
+        if !routes.is_empty() {
+            keys.insert("routes".to_owned(), routes.into());
+        }
+        if let Some(mtu) = self.mtu {
+            keys.insert("mtu".to_owned(), mtu);
+        }
+        keys
     }
 }
 

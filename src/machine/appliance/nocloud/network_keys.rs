@@ -79,7 +79,9 @@ impl Keys {
 
     /// Removes an interface without keys, which would otherwise use DHCP.
     fn prune(&mut self, link: &str) {
-        self.0.retain(|name, keys| name != link || name == TOP || !keys.is_empty());
+        if link != TOP && self.0.get(link).is_some_and(Map::is_empty) {
+            self.0.remove(link);
+        }
     }
 
     fn is_valid(&self) -> bool {
@@ -118,7 +120,13 @@ impl Offer {
             if aligned.get(link, "address").is_some() && aligned.get(alias, "address").is_some() {
                 continue;
             }
-            for key in LINK_KEYS.into_iter().chain((alias != TOP).then_some("dns")) {
+
+            // Directly below `network:`, `dns` belongs to no interface.
+            let mut moved_keys = LINK_KEYS.to_vec();
+            if alias != TOP {
+                moved_keys.push("dns");
+            }
+            for key in moved_keys {
                 if let Some(value) = aligned.take(alias, key) {
                     aligned.set(link, key, &value);
                 }
@@ -131,11 +139,15 @@ impl Offer {
     /// Whether the user data overrides a key of `network-config`. An address in the user data also overrides a key that
     /// does not fit it, such as a gateway in another network.
     fn is_overridden(&self, link: &str, key: &str, value: &Value) -> bool {
+        if !self.file_wins {
+            return false;
+        }
+
         let mut file = self.aligned(&self.file);
         let is_set = file.get(link, key).is_some();
         let has_address = file.get(link, "address").is_some();
         file.set(link, key, value);
-        self.file_wins && (is_set || (has_address && !file.is_valid()))
+        is_set || (has_address && !file.is_valid())
     }
 
     /// The keys that lose against the other file of the volume, each with the cause and the remedy.

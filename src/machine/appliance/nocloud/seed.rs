@@ -214,7 +214,8 @@ impl Seed {
 
     fn set_name(&mut self, what: &str, name: Option<String>) {
         if let Some(name) = name {
-            self.set(Setting::Name, what, value::name(name.split('.').next().unwrap_or_default()).map(Value::from));
+            let without_domain = name.split('.').next().unwrap_or_default();
+            self.set(Setting::Name, what, value::name(without_domain).map(Value::from));
         }
     }
 
@@ -277,19 +278,26 @@ impl Seed {
     fn read_network(&mut self, bytes: &[u8]) {
         let mut ignored = Vec::new();
         let config = tree::parse_leniently(bytes).map_err(|mistakes| Invalid::from(joined(&mistakes)));
-        let translation = config.and_then(|config| network::translate(&config, &mut ignored)).transpose();
-        if let Some(translation) = translation {
-            let checked = translation.and_then(|network::Translation { section, aliases }| {
-                validate(&json!({"network": section}))?;
-                self.network.keys = Keys::of(Some(&section));
-                self.network.aliases = aliases;
-                Ok(section)
-            });
-            self.set(Setting::Network, "network-config", checked);
+        match config.and_then(|config| network::translate(&config, &mut ignored)) {
+            Ok(Some(translation)) => {
+                let section = self.offer_network(translation);
+                self.set(Setting::Network, "network-config", section);
+            }
+            Ok(None) => {}
+            Err(invalid) => self.set(Setting::Network, "network-config", Err(invalid)),
         }
         for (what, why) in ignored {
             self.ignore(&format!("{what} in network-config"), why);
         }
+    }
+
+    /// Validates a translated `network-config`, and records its keys for the merge. Returns the section `network:`.
+    fn offer_network(&mut self, translation: network::Translation) -> Result<Value, Invalid> {
+        let network::Translation { section, aliases } = translation;
+        validate(&json!({"network": section}))?;
+        self.network.keys = Keys::of(Some(&section));
+        self.network.aliases = aliases;
+        Ok(section)
     }
 
     fn read_cloud_config(&mut self, config: &Value) {

@@ -125,7 +125,7 @@ fn a_changed_volume_changes_only_what_differs() {
     let second = proxmox("one", "new", "");
     let file = machine.boot([&second, "", &PROXMOX_NETWORK.replace("192.168.1.1'", "10.0.0.1'"), ""]);
     assert_eq!(comments(&file), vec!["own", "new"]);
-    assert!(!file.login.password_hash.is_some());
+    assert!(file.login.password_hash.is_none());
     assert_eq!(file.config.discovery.node_name.as_deref(), Some("mine"));
     assert_eq!(file.network.links.len(), 2);
     assert_eq!(machine.ignored, "network-config is ignored: 10.0.0.1 is not in the network of 192.168.1.10/24");
@@ -225,7 +225,7 @@ fn only_a_user_that_may_become_root_gets_its_login() {
     let file = machine.boot([&user_data, "seedfrom: http://192.0.2.1/", "", ""]);
 
     assert_eq!(comments(&file), vec!["root", "with", "cloud", "ann"]);
-    assert!(!file.login.password_hash.is_some());
+    assert!(file.login.password_hash.is_none());
     let ignored: Vec<_> = machine.ignored.lines().map(|line| line.split_once(" is ignored: ").unwrap().0).collect();
     assert_eq!(
         ignored,

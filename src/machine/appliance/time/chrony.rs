@@ -139,7 +139,7 @@ mod tests {
         assert_eq!(observe(attempts, JUMPED, 100), (true, Starting));
         assert_eq!(observe(attempts, &[JUMPED, SILENT, GOOD].concat(), 200), (false, Synchronized));
         attempts.start_over();
-        assert_eq!(observe(attempts, GOOD, 205), (true, Starting), "that answer is older than the pause");
+        assert_eq!(observe(attempts, GOOD, 205), (true, Starting), "an answer from before start_over has counted");
         assert_eq!(observe(attempts, &[JUMPED, GOOD].concat().replace('*', "x"), 900), (false, Undecided));
     }
 

@@ -94,7 +94,7 @@ mod tests {
         assert_eq!(
             follower.decide(&comparison(&[(7200, Source::Hardware)]), Time::from_secs(30)).0,
             None,
-            "another time"
+            "a different correction must restart the wait"
         );
 
         let (step, _) = follower.decide(&comparison(&[(7201, Source::Hardware)]), Time::from_secs(40));

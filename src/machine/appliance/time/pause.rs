@@ -65,7 +65,10 @@ impl Detector {
         let lead = sample.lead()?;
         let is_steady = last.lead().is_some_and(|last| last.abs_diff(lead) <= MAX_NOISE_SECS);
         // The seconds that the system clock has lost against the hardware clock.
-        let lost = self.usual_lead.and_then(|usual| u64::try_from(lead.saturating_sub(usual)).ok()).unwrap_or(0);
+        let lost = match self.usual_lead {
+            Some(usual) if lead > usual => lead.saturating_sub(usual).unsigned_abs(),
+            _ => 0,
+        };
         // If the two clocks agree now, the hardware clock was set from the system clock, and there was no pause.
         if lost > MAX_NOISE_SECS && lead.unsigned_abs() > MAX_NOISE_SECS {
             return Some(if is_steady { Jump::Behind(Duration::from_secs(lost)) } else { Jump::Paused });
