@@ -49,8 +49,9 @@ fn name_of(path: &Path) -> String {
 }
 
 fn attribute(directory: &Path, name: &str) -> Option<String> {
-    let text = String::from_utf8_lossy(&fs::read(directory.join(name)).ok()?).trim().to_owned();
-    Some(text).filter(|text| !text.is_empty())
+    let bytes = fs::read(directory.join(name)).ok()?;
+    let text = String::from_utf8_lossy(&bytes).trim().to_owned();
+    if text.is_empty() { None } else { Some(text) }
 }
 
 /// The attribute of the device itself, or of its nearest parent that has one.

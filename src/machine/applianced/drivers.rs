@@ -58,13 +58,17 @@ pub fn modprobe(modules: &[impl AsRef<std::ffi::OsStr>]) {
     drop(command.args(["-a", "-b", "-q", "--"]).args(modules).stdin(Stdio::null()).stderr(Stdio::null()).status());
 }
 
-/// The alias of each device. An SD card has it in `uevent`, and has no file `modalias`.
+/// The alias of each device.
 fn present_aliases() -> impl Iterator<Item = String> {
     let buses = entries(Path::new("/sys/bus")).map(|bus| bus.join("devices"));
-    buses.chain(CLASSES.map(PathBuf::from)).flat_map(|directory| entries(&directory)).filter_map(|device| {
-        let uevent = fs::read(device.join("uevent")).ok()?;
-        String::from_utf8_lossy(&uevent).lines().find_map(|line| line.strip_prefix("MODALIAS=")).map(str::to_owned)
-    })
+    let directories = buses.chain(CLASSES.map(PathBuf::from));
+    directories.flat_map(|directory| entries(&directory)).filter_map(|device| alias_of(&device))
+}
+
+/// Reads the alias from `uevent`, because an SD card has no file `modalias`.
+fn alias_of(device: &Path) -> Option<String> {
+    let uevent = fs::read(device.join("uevent")).ok()?;
+    String::from_utf8_lossy(&uevent).lines().find_map(|line| line.strip_prefix("MODALIAS=")).map(str::to_owned)
 }
 
 /// The paths in a directory; none if it cannot be read.

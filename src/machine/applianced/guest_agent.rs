@@ -210,12 +210,16 @@ fn interfaces() -> base::Result<BTreeMap<String, Interface>> {
             continue;
         }
         let interface = interfaces.entry(entry.interface_name).or_default();
-        interface.mac = interface.mac.or_else(|| entry.address?.as_link_addr()?.addr());
+        if interface.mac.is_none() {
+            interface.mac = entry.address.and_then(|address| address.as_link_addr()?.addr());
+        }
         let prefix = entry.netmask.and_then(ip_of).map(|mask| match mask {
             IpAddr::V4(mask) => mask.to_bits().count_ones(),
             IpAddr::V6(mask) => mask.to_bits().count_ones(),
         });
-        interface.addresses.extend(entry.address.and_then(ip_of).zip(prefix));
+        if let (Some(ip), Some(prefix)) = (entry.address.and_then(ip_of), prefix) {
+            interface.addresses.push((ip, prefix));
+        }
     }
     Ok(interfaces)
 }

@@ -253,16 +253,17 @@ pub(crate) fn describe(name: &str) -> String {
 
 /// The table of this machine's disks.
 fn list(own_disks: &Disks) -> String {
-    let rows = block::names().into_iter().map(|name| {
+    let mut table = table_row("DISK", "SIZE", "MODEL", "CONTENTS");
+    for name in block::names() {
         let disk = device(&name);
         let contents = if [&own_disks.boot, &own_disks.node].contains(&&disk) {
             "this system".to_owned()
         } else {
             examine(name.clone()).contents.to_string()
         };
-        table_row(&disk.to_string_lossy(), &size(&name), model(&name).as_deref().unwrap_or("-"), &contents)
-    });
-    table_row("DISK", "SIZE", "MODEL", "CONTENTS") + &rows.collect::<String>()
+        table += &table_row(&disk.to_string_lossy(), &size(&name), model(&name).as_deref().unwrap_or("-"), &contents);
+    }
+    table
 }
 
 fn table_row(disk: &str, size: &str, model: &str, contents: &str) -> String {

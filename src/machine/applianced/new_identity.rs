@@ -82,8 +82,16 @@ fn replace(paths: &Paths, path: &Path, old: &Identity, new: &Identity) -> io::Re
     let backup = paths.address_json().with_file_name(format!("{BACKUP_PREFIX}{id}"));
     DirBuilder::new().recursive(true).mode(0o700).create(&backup)?;
     let of_machine = [ssh::HOST_KEY, NAME_FILE, K3S_DIR].map(|file| paths.resolve(Path::new(file)));
-    let of_k3s = [paths.k3s_server(), paths.k3s_vote(), paths.k3s_tag(), paths.k3s_address(), paths.k3s_drained()];
-    for file in of_machine.iter().chain(&of_k3s).chain(&[paths.k3s_restore(), paths.k3s_etcd()]) {
+    let of_k3s = [
+        paths.k3s_server(),
+        paths.k3s_vote(),
+        paths.k3s_tag(),
+        paths.k3s_address(),
+        paths.k3s_drained(),
+        paths.k3s_restore(),
+        paths.k3s_etcd(),
+    ];
+    for file in of_machine.iter().chain(&of_k3s) {
         set_aside(file, &backup)?;
     }
     files::replace(&backup.join("identity.json"), &old.text(), true, Location::State)?;

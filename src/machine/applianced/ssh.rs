@@ -64,7 +64,8 @@ pub fn run(paths: &Paths) -> Result<(), Failure> {
 
 /// Generates the key at `path` if it is missing or empty, and returns its fingerprint.
 fn ensure_key(path: &Path) -> io::Result<String> {
-    if !fs::metadata(path).is_ok_and(|key| key.len() > 0) {
+    let has_key = fs::metadata(path).is_ok_and(|key| key.len() > 0);
+    if !has_key {
         let new = path.with_extension("new");
         // If a leftover stays, dropbearkey fails and says so.
         drop(fs::remove_file(&new));

@@ -95,10 +95,13 @@ pub fn prepare(paths: &Paths, is_after_crash: bool) -> Result<(), Failure> {
         .map(|disk| disk.partition_path(CONFIG))
         .collect();
     let loaded = settings::load_at_boot(paths, status.disks.as_ref(), &other_config_partitions);
-    let installs = self_install::prepare(paths, &status, &loaded.problems).unwrap_or_else(|finding| {
-        status.problems.push(*finding);
-        false
-    });
+    let installs = match self_install::prepare(paths, &status, &loaded.problems) {
+        Ok(installs) => installs,
+        Err(finding) => {
+            status.problems.push(*finding);
+            false
+        }
+    };
 
     let is_held = new_stick::prepare(paths, &status).unwrap_or_else(|error| {
         Display::Boot.show("warning", &format!("unable to keep this stick out of the cluster: {}", reason(&error)));
@@ -138,9 +141,8 @@ pub fn prepare(paths: &Paths, is_after_crash: bool) -> Result<(), Failure> {
     status.problems.extend(loaded.problems);
     status.problems.extend(crate::data::prepare(paths, status.in_memory.is_none(), loader.is_trial));
 
-    // `write_trial_units` decides by the stored k3s, which `data::prepare` has linked, whether to hold k3s back. The
-    // unit `upgrade` later checks the same program, and must reach the same result: otherwise it would wait for a k3s
-    // that is held back.
+    // This must follow `data::prepare`, which links the stored k3s. That program decides whether the trial holds k3s
+    // back. If the unit `upgrade` later saw another program, it could wait for a k3s that is held back.
     if loader.is_trial {
         write_trial_units(paths);
     }

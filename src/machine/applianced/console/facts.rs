@@ -19,6 +19,7 @@ use node::files::{FileStamp, stamp};
 use node::machine::{appliance_status, image};
 use node::state::config_file;
 use node::{Host, Paths, clock, supervisor};
+use units::control::UnitStatus;
 use units::unit::UnitState;
 
 /// The prefixes of the interfaces that k3s creates for its pods.
@@ -41,11 +42,7 @@ pub struct Inputs {
 
 impl Inputs {
     pub fn read(paths: &Paths) -> Inputs {
-        let units = supervisor::units().into_iter().map(|unit| {
-            let has_exited = matches!(unit.state, UnitState::Failed | UnitState::Backoff) && unit.last_exit.is_some();
-            let last_line = if has_exited { supervisor::last_log_lines(&unit.name).pop() } else { None };
-            Unit { name: unit.name, state: unit.state, why: unit.why, last_line }
-        });
+        let units = supervisor::units().into_iter().map(console_unit);
         Inputs {
             addresses: getifaddrs().into_iter().flatten().filter_map(address).collect(),
             units: units.collect(),
@@ -153,6 +150,12 @@ fn add_report(facts: &mut Facts, document: &Document) {
         facts.lacks_first_server = false;
     }
     facts.peers = Some(document.peers.iter().map(console_peer).collect());
+}
+
+fn console_unit(unit: UnitStatus) -> Unit {
+    let has_exited = matches!(unit.state, UnitState::Failed | UnitState::Backoff) && unit.last_exit.is_some();
+    let last_line = if has_exited { supervisor::last_log_lines(&unit.name).pop() } else { None };
+    Unit { name: unit.name, state: unit.state, why: unit.why, last_line }
 }
 
 fn console_peer(peer: &report::Peer) -> Peer {

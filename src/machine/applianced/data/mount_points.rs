@@ -65,16 +65,19 @@ fn prepare_home() -> io::Result<()> {
 pub fn bind_kept_directories() -> Vec<Finding> {
     let mounted = table();
 
-    // A boot that has crashed may have mounted some.
-    let missing = KEPT_DIRECTORIES
-        .into_iter()
-        .chain([HOME])
-        .filter(|directory| !mounted.iter().any(|one| one.point == *directory));
-    let failed: Vec<_> = missing.filter_map(|directory| Some((directory, bind_kept(directory).err()?))).collect();
+    let mut unbound = Vec::new();
+    let mut errors = Vec::new();
+    for directory in KEPT_DIRECTORIES.into_iter().chain([HOME]) {
+        // A boot that has crashed may have mounted some.
+        let is_mounted = mounted.iter().any(|mount| mount.point == directory);
+        if !is_mounted && let Err(error) = bind_kept(directory) {
+            unbound.push(directory);
+            errors.push(error);
+        }
+    }
 
-    let names: Vec<_> = failed.iter().map(|(directory, _)| *directory).collect();
-    match failed.first() {
-        Some((_, error)) => vec![unbound_warning(&names, error)],
+    match errors.first() {
+        Some(error) => vec![unbound_warning(&unbound, error)],
         None => Vec::new(),
     }
 }

@@ -59,17 +59,19 @@ pub fn drive(Listed { name, partitions, .. }: &Listed, may_format: impl Fn(&str)
 /// The serial number of a virtio disk, of an NVMe or MMC device, of a SCSI or SATA disk, or of its USB enclosure.
 fn serial(name: &str) -> Option<String> {
     let disk = fs::canonicalize(directory(name)).ok()?;
+    let usb_enclosure = || disk.ancestors().find(|device| device.join("idVendor").exists());
     read_serial(disk.join("serial"), 0)
         .or_else(|| read_serial(disk.join("device/serial"), 0))
         .or_else(|| read_serial(disk.join("device/vpd_pg80"), VPD_HEADER_BYTES))
-        .or_else(|| read_serial(disk.ancestors().find(|device| device.join("idVendor").exists())?.join("serial"), 0))
+        .or_else(|| read_serial(usb_enclosure()?.join("serial"), 0))
 }
 
 /// The serial number in a file of sysfs, after a header of `skipped` bytes.
 fn read_serial(path: PathBuf, skipped: usize) -> Option<String> {
-    let text = String::from_utf8_lossy(fs::read(path).ok()?.get(skipped..)?).into_owned();
-    Some(text.trim_matches(|letter: char| letter.is_whitespace() || letter == '\0').to_owned())
-        .filter(|serial| !serial.is_empty())
+    let bytes = fs::read(path).ok()?;
+    let text = String::from_utf8_lossy(bytes.get(skipped..)?);
+    let serial = text.trim_matches(|letter: char| letter.is_whitespace() || letter == '\0');
+    if serial.is_empty() { None } else { Some(serial.to_owned()) }
 }
 
 /// Reads the signature and the label with blkid. The volume counts as having no signature only if blkid clearly finds

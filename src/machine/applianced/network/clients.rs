@@ -46,8 +46,11 @@ impl Clients {
     /// its first request is not lost.
     pub(super) fn update(&mut self, paths: &Paths, state: &NetworkState) {
         self.0.retain(|name, client| {
-            // This reaps a process that has exited.
-            client.process.take_if(|process| !matches!(process.try_wait(), Ok(None)));
+            // `try_wait` reaps a process that has exited.
+            let is_running = client.process.as_mut().is_some_and(|process| matches!(process.try_wait(), Ok(None)));
+            if !is_running {
+                client.process = None;
+            }
 
             // A client whose restart is due is removed, so that the loop below starts it again.
             let is_restart_due = client.process.is_none() && client.started.elapsed() >= RESTART_INTERVAL;
@@ -57,8 +60,10 @@ impl Clients {
             self.0.entry(link.name.clone()).or_insert_with(|| {
                 let leased = state.leases.get(&link.name).map(|lease| lease.address);
                 let process = start(&link.name, leased.or_else(|| last_address::read(paths, &link.name)));
-                let log = |error: &_| warn!("unable to run udhcpc on {}: {}; trying again", link.name, reason(error));
-                Client { process: process.inspect_err(log).ok(), started: Instant::now() }
+                if let Err(error) = &process {
+                    warn!("unable to run udhcpc on {}: {}; trying again", link.name, reason(error));
+                }
+                Client { process: process.ok(), started: Instant::now() }
             });
         }
     }

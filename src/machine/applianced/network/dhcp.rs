@@ -130,7 +130,7 @@ impl Daemon<'_> {
         let mut store = Store::open(self.paths);
         store.state.set_plan(plan);
         let has_new_address = converge(&self.links, &mut store).await?;
-        self.retry = (!store.state.failures.is_empty()).then(|| Instant::now() + RETRY_DELAY);
+        self.retry = if store.state.failures.is_empty() { None } else { Some(Instant::now() + RETRY_DELAY) };
         publish(self.paths, &mut store, has_new_address);
         Ok(())
     }

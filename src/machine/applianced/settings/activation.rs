@@ -18,6 +18,7 @@ use node::files::{self, FileStamp, Location, stamp};
 use node::machine::appliance_status;
 use node::state::time_zone;
 use node::supervisor::{self, Request};
+use units::control::UnitStatus;
 use units::unit::{JOBD, Reason};
 use upkeep::settings::difference::Effect;
 
@@ -32,7 +33,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Writes the copy of node.yaml, the SSH keys, the password and the time zone. If there are no keys, or no password,
 /// the file for them is removed, which disables that kind of login.
 pub fn write_files(paths: &Paths, content: &[u8], file: &NodeYaml) -> io::Result<()> {
-    way_back::follow(paths, content);
+    way_back::leave_cluster_if_rolled_back(paths, content);
     let keys: String = file.login.keys.iter().map(|key| format!("{key}\n")).collect();
     let shadow = file.login.password_hash.as_ref().map(|hash| format!("root:{}:20000::::::\n", hash.as_str()));
     let shadow = Zeroizing::new(shadow.unwrap_or_default());
@@ -74,7 +75,8 @@ fn put(path: &Path, content: &[u8], location: Location) -> io::Result<()> {
 /// The name that the first boot has generated.
 pub fn generated_name(paths: &Paths) -> Option<String> {
     let name = fs::read_to_string(paths.resolve(Path::new("/var/lib/cluster-os/name"))).ok()?;
-    Some(name.trim().to_owned()).filter(|name| !name.is_empty())
+    let name = name.trim();
+    if name.is_empty() { None } else { Some(name.to_owned()) }
 }
 
 /// The files that restarted units replace or touch once they have changed the kernel, each with its stamp from before.
@@ -93,22 +95,8 @@ impl Awaited {
 /// by at most [`EFFECT_TIMEOUT`].
 pub fn activate(paths: &Paths, content: &[u8], effects: &BTreeSet<Effect>, awaited: &mut Awaited) -> io::Result<()> {
     let file = NodeYaml::parse(content);
-    // A request would also start a unit that the owner's table disables.
     let table = supervisor::units();
-    let is_disabled =
-        |name: &str| table.iter().any(|unit| unit.name == name && unit.reason() == Some(Reason::Disabled));
-    let is_new_stick = new_stick::holds_node(&table);
-    // The enabled units of the `chosen` effects. An effect that this change does not have gives none.
-    let units = |chosen: &[Effect]| -> Vec<&str> {
-        let all = chosen.iter().filter(|effect| effects.contains(effect)).flat_map(|effect| effect.units()).copied();
-        // Without the unit `dhcp`, the unit `network` sets the static addresses.
-        let all = all.map(|name| if name == "dhcp" && is_disabled(name) { "network" } else { name });
-        // On a new stick the agent does not run yet. The unit `wg0` loads the firewall, too, so it is restarted
-        // instead.
-        let wg0_replaces_agent = is_new_stick && !effects.contains(&Effect::WireGuard);
-        let all = all.map(|name| if name == "node-agent" && wg0_replaces_agent { "wg0" } else { name });
-        all.filter(|name| !is_disabled(name)).collect()
-    };
+    let units = |chosen: &[Effect]| affected_units(&table, effects, chosen);
 
     // The stop commands of these units need the old file: it has the password of gossip and the name of the interface.
     let mesh = units(&[Effect::WireGuard, Effect::Gossip, Effect::Agent]);
@@ -156,6 +144,29 @@ pub fn activate(paths: &Paths, content: &[u8], effects: &BTreeSet<Effect>, await
         std::thread::sleep(POLL_INTERVAL);
     }
     written
+}
+
+/// The enabled units of those `chosen` effects that are among the `effects` of the change.
+fn affected_units(table: &[UnitStatus], effects: &BTreeSet<Effect>, chosen: &[Effect]) -> Vec<&'static str> {
+    let is_disabled =
+        |name: &str| table.iter().any(|unit| unit.name == name && unit.reason() == Some(Reason::Disabled));
+    // On a new stick the agent does not run yet. The unit `wg0` loads the firewall, too, so it is restarted instead.
+    let wg0_replaces_agent = new_stick::holds_node(table) && !effects.contains(&Effect::WireGuard);
+
+    let mut affected = Vec::new();
+    for &name in chosen.iter().filter(|effect| effects.contains(effect)).flat_map(|effect| effect.units()) {
+        let unit = match name {
+            // Without the unit `dhcp`, the unit `network` sets the static addresses.
+            "dhcp" if is_disabled(name) => "network",
+            "node-agent" if wg0_replaces_agent => "wg0",
+            _ => name,
+        };
+        // A request would also start a unit that the owner's table disables.
+        if !is_disabled(unit) {
+            affected.push(unit);
+        }
+    }
+    affected
 }
 
 /// Sends a request to PID 1. initctl logs its own errors, and the status shows a unit that is down.

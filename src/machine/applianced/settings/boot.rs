@@ -60,14 +60,12 @@ pub fn load_at_boot(paths: &Paths, disks: Option<&Disks>, other_config_partition
 
     let file = NodeYaml::parse(state.effective());
     let written = [remembered, activation::write_files(paths, state.effective(), &file), lock.save(&state)];
+    let mut problems = state.problems();
+    problems.extend(written.into_iter().filter_map(Result::err).map(unwritable));
     Loaded {
         runs_k3s: file.config.is_k3s_enabled(),
         kernel_arguments: file.is_bootable().then(|| file.config.added_arguments()),
-        problems: state
-            .problems()
-            .into_iter()
-            .chain(written.into_iter().filter_map(Result::err).map(unwritable))
-            .collect(),
+        problems,
         node_name: file.config.discovery.node_name,
     }
 }
@@ -142,8 +140,9 @@ fn read_partition(paths: &Paths, lock: &Lock, device: &Path, others: &[PathBuf])
     }
 
     let mut state = shared_config::boot(paths, lock, content);
-    let warning = warning.map(|misnamed| misnamed.finding());
-    state.file_problems = problem.into_iter().chain(warning).chain(file_problems).collect();
+    state.file_problems = Vec::from_iter(problem);
+    state.file_problems.extend(warning.map(|misnamed| misnamed.finding()));
+    state.file_problems.extend(file_problems);
     state.unit_problems = unit_problems;
     state
 }

@@ -54,7 +54,9 @@ fn unwritable(error: io::Error) -> Failure {
 }
 
 fn lock_state(paths: &Paths) -> Result<(Lock, State), Failure> {
-    Lock::take(paths).and_then(|lock| lock.load().map(|state| (lock, state))).map_err(failure)
+    let lock = Lock::take(paths).map_err(failure)?;
+    let state = lock.load().map_err(failure)?;
+    Ok((lock, state))
 }
 
 /// Checks the file that the next boot reads.
@@ -253,7 +255,9 @@ fn preview(paths: &Paths, state: &State, proposed: &[u8], procedure: Procedure, 
     if file.config.kernel_arguments != NodeYaml::parse(state.wanted()).config.kernel_arguments {
         lines.push("kernel_arguments takes effect only after a reboot, which tries the arguments".to_owned());
     }
-    if (file.config.gpu == Some(true)) != (NodeYaml::parse(state.wanted()).config.gpu == Some(true)) {
+    let wants_gpu = file.config.gpu == Some(true);
+    let wanted_gpu_before = NodeYaml::parse(state.wanted()).config.gpu == Some(true);
+    if wants_gpu != wanted_gpu_before {
         lines.push("gpu takes effect only after a reboot, which is a trial".to_owned());
     }
     if file.config.install.is_some_and(|new| Some(new) != NodeYaml::parse(state.wanted()).config.install) {

@@ -36,13 +36,13 @@ struct Removal {
 }
 
 impl Connections {
-    /// When [`Connections::follow`] has to be called again.
+    /// When [`Connections::end_revoked`] has to be called again.
     pub fn due(&self) -> Option<Time> {
         self.removal.as_ref().map(|removal| removal.due)
     }
 
     /// Notices a key that has left `authorized_keys` for good, and ends its connections when that is due.
-    pub fn follow(&mut self, paths: &Paths, state: &State) {
+    pub fn end_revoked(&mut self, paths: &Paths, state: &State) {
         if !state.is_converged() {
             return;
         }

@@ -143,26 +143,32 @@ fn with_appended_keys(paths: &Paths, state: &State) -> Option<Zeroizing<Vec<u8>>
     let keys = text(paths, AUTHORIZED_KEYS);
     let content = Zeroizing::new(edits::with_appended_keys(state.wanted(), &keys)?);
     let is_settled = state.is_converged() && state.deadline().is_none() && !state::may_roll_back(paths);
+    if !is_settled || is_copy_edited(paths, state) {
+        return None;
+    }
     // The keys are read again, because the owner may have removed one while the files were parsed.
-    (is_settled && !is_copy_edited(paths, state) && keys == text(paths, AUTHORIZED_KEYS)).then_some(content)
+    if keys == text(paths, AUTHORIZED_KEYS) { Some(content) } else { None }
 }
 
 /// Stores the keys that were appended to `authorized_keys`, unless the partition has another file than the applied one.
 pub fn store_appended_keys(paths: &Paths, lock: &Lock, state: &mut State) {
     let Some(content) = with_appended_keys(paths, state) else { return };
     let Some(disks) = appliance_status::read(paths).and_then(|status| status.disks) else { return };
-    let stored = Partition::open_writable(lock, &disks.config).and_then(|partition| {
-        if partition.node_yaml().content.is_ok_and(|stored| *stored == state.wanted()) {
-            partition.store(&content)?;
-            state::keep_as_last_good(paths, &content);
-            state.stored(&content);
-            info!("stored the new keys of authorized_keys in node.yaml");
-        }
-        Ok(())
-    });
-    if let Err(error) = stored {
+    if let Err(error) = store_unless_edited(paths, lock, &disks.config, state, &content) {
         warn!("unable to store the new keys of authorized_keys in node.yaml: {}", explain(&error));
     }
+}
+
+/// Stores `content` on the partition `device`, if that still has the applied file.
+fn store_unless_edited(paths: &Paths, lock: &Lock, device: &Path, state: &mut State, content: &[u8]) -> io::Result<()> {
+    let partition = Partition::open_writable(lock, device)?;
+    if partition.node_yaml().content.is_ok_and(|stored| *stored == state.wanted()) {
+        partition.store(content)?;
+        state::keep_as_last_good(paths, content);
+        state.stored(content);
+        info!("stored the new keys of authorized_keys in node.yaml");
+    }
+    Ok(())
 }
 
 /// Stores the appended keys at the end of `ssh-copy-id`. Fails if a reboot would forget them.

@@ -48,12 +48,10 @@ pub fn apply(paths: &Paths, lock: &Lock, config_device: &Path, has_key_variable:
     let mut problems = Vec::new();
     for (volume, verdict) in volume::choose(volumes, stored, has_had_key) {
         let device = volume.device.display();
-        let result = verdict.map_err(base::Error::from).and_then(|()| read(lock, &volume)).and_then(|mut seed| {
-            if paths.k3s_address().exists() {
-                seed.keep_name_of(current);
-            }
-            store(paths, lock, config_device, current, &mut seed).map(|()| seed.ignored)
-        });
+        let result = match verdict {
+            Ok(()) => apply_volume(paths, lock, config_device, current, &volume),
+            Err(cause) => Err(base::Error::from(cause)),
+        };
 
         let mut warn = |key: &str, message: String| {
             problems.push(Finding::from_message(Severity::Warning, Kind::Config, key, printable(&message)));
@@ -72,6 +70,22 @@ pub fn apply(paths: &Paths, lock: &Lock, config_device: &Path, has_key_variable:
         }
     }
     problems
+}
+
+/// Merges a volume into the node.yaml `current`, and stores the result. Returns what it has ignored of the volume.
+fn apply_volume(
+    paths: &Paths,
+    lock: &Lock,
+    config_device: &Path,
+    current: &[u8],
+    volume: &Volume,
+) -> base::Result<Vec<String>> {
+    let mut seed = read(lock, volume)?;
+    if paths.k3s_address().exists() {
+        seed.keep_name_of(current);
+    }
+    store(paths, lock, config_device, current, &mut seed)?;
+    Ok(seed.ignored)
 }
 
 /// Whether this is a virtual machine. x86 has a CPU flag for every hypervisor. On arm64, QEMU is recognised by its

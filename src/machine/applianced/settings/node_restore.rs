@@ -62,14 +62,15 @@ fn copy_k3s_files(saved: &Path, prefix: &str, partition: &Partition) -> io::Resu
         let to = partition.path(&name);
         if kind.is_dir() {
             copy_k3s_files(saved, &format!("{name}/"), partition)?;
-        } else if kind.is_file()
-            && matches!(destination(&name), Ok(Some(_)))
-            && !to.metadata().is_ok_and(|present| present.len() > 0)
-        {
+        } else if kind.is_file() && matches!(destination(&name), Ok(Some(_))) && !has_content(&to) {
             copy(&entry.path(), &to)?;
         }
     }
     Ok(())
+}
+
+fn has_content(path: &Path) -> bool {
+    path.metadata().is_ok_and(|file| file.len() > 0)
 }
 
 /// `fs::copy` would also set the mode, which FAT refuses.

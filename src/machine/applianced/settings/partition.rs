@@ -39,10 +39,10 @@ impl Partition {
     /// Mounts a partition for reading.
     pub fn open(lock: &Lock, device: &Path) -> io::Result<Partition> {
         // The kernel refuses a read-only mount of a file system that the owner has mounted writable.
-        Partition::mount(lock, device, FAT, MsFlags::MS_RDONLY).or_else(|error| match error.kind() {
-            ErrorKind::ResourceBusy => Partition::open_writable(lock, device),
-            _ => Err(error),
-        })
+        match Partition::mount(lock, device, FAT, MsFlags::MS_RDONLY) {
+            Err(error) if error.kind() == ErrorKind::ResourceBusy => Partition::open_writable(lock, device),
+            result => result,
+        }
     }
 
     pub fn open_writable(lock: &Lock, device: &Path) -> io::Result<Partition> {
@@ -96,7 +96,11 @@ impl Partition {
         }
         let files = self.list();
         let (name, warning) = source::select(&files);
-        let content = match name.map_or(Ok(None), |name| self.read(name)) {
+        let found = match name {
+            Some(name) => self.read(name),
+            None => Ok(None),
+        };
+        let content = match found {
             Ok(Some(content)) => Ok(content),
             Ok(None) => Err("there is no node.yaml on the partition config".into()),
             Err(error) => Err(format!("unable to read {}: {}", Platform::MACHINE_FILE, reason(&error)).into()),

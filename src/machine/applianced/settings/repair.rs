@@ -2,8 +2,8 @@
 //! installed this machine, and stores it as this machine's node.yaml.
 
 use std::collections::BTreeSet;
-use std::fs;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use zeroize::Zeroizing;
 
@@ -42,7 +42,8 @@ pub fn repair(
 
     for device in others {
         let Ok(found) = Partition::open(lock, device) else { continue };
-        let files = Vec::from_iter(repair_files(&found).into_iter().chain(correction(paths, &found, &mut warn)));
+        let mut files = repair_files(&found);
+        files.extend(correction(paths, &found, &mut warn));
         drop(found);
 
         for File { name, target, content } in files {
@@ -54,15 +55,7 @@ pub fn repair(
                 continue;
             }
 
-            let stored = Partition::open_writable(lock, own_device).and_then(|own| {
-                own.store(&content)?;
-                if let Some(old) = previous {
-                    // A full partition must not prevent the repair.
-                    drop(own.perform(&[Write::Remove(REPLACED), Write::Create(REPLACED, old.to_vec())]));
-                }
-                Ok(())
-            });
-            if let Err(error) = stored {
+            if let Err(error) = replace_node_yaml(lock, own_device, &content, previous.as_deref()) {
                 let key = key_of(format!("unable-to-store {subject} on-the-partition-config"));
                 warn(&key, format!("unable to store {source} on the partition config: {}", explain(&error)));
                 continue;
@@ -75,14 +68,7 @@ pub fn repair(
                 warn(&key, format!("the SSH keys of cluster.yaml still replace those of {source}: /var: {cause}"));
             }
 
-            // The stick's node.yaml is marked as used, too. Otherwise it would undo the repair at the next boot.
-            let marked = Partition::open_writable(lock, device).and_then(|partition| {
-                stick::mark_used(paths, &partition)?;
-                if let Some(target) = &target {
-                    fs::rename(partition.path(&name), partition.path(&repair::used_name(target)))?;
-                }
-                partition.sync()
-            });
+            let marked = mark_used(paths, lock, device, &name, target.as_deref());
             let risk = if marked.is_ok() { "" } else { ", or each boot does that again" };
             let key = key_of(format!("{subject} has-replaced-node.yaml-of-this-machine"));
             warn(&key, format!("{source} has replaced node.yaml of this machine: take the stick out{risk}"));
@@ -90,6 +76,28 @@ pub fn repair(
         }
     }
     None
+}
+
+/// Stores `content` on the partition `device`, and keeps the `previous` file as [`REPLACED`].
+fn replace_node_yaml(lock: &Lock, device: &Path, content: &[u8], previous: Option<&Vec<u8>>) -> io::Result<()> {
+    let partition = Partition::open_writable(lock, device)?;
+    partition.store(content)?;
+    if let Some(old) = previous {
+        // A full partition must not prevent the repair.
+        drop(partition.perform(&[Write::Remove(REPLACED), Write::Create(REPLACED, old.clone())]));
+    }
+    Ok(())
+}
+
+/// Marks a file on the stick's partition `device` as used. `name` and `target` are as in [`File`].
+fn mark_used(paths: &Paths, lock: &Lock, device: &Path, name: &str, target: Option<&str>) -> io::Result<()> {
+    let partition = Partition::open_writable(lock, device)?;
+    // The stick's node.yaml is marked in any case. Otherwise it would undo the repair at the next boot.
+    stick::mark_used(paths, &partition)?;
+    if let Some(target) = target {
+        fs::rename(partition.path(name), partition.path(&repair::used_name(target)))?;
+    }
+    partition.sync()
 }
 
 /// Checks a file that is to replace `stored`. `target` is as in [`File`].

@@ -79,8 +79,11 @@ fn fill_with_zeros(partition: &Partition) -> io::Result<()> {
 fn remove_filler(partition: &Partition) -> io::Result<()> {
     if let Ok(filler) = File::options().write(true).open(partition.path(FILLER)) {
         // A file that a power cut has damaged may refuse to shrink, and can still be removed.
-        let mut lengths = (0..filler.metadata()?.len()).rev().step_by(STEP_BYTES);
-        drop(lengths.try_for_each(|length| filler.set_len(length).and_then(|()| partition.sync())));
+        for length in (0..filler.metadata()?.len()).rev().step_by(STEP_BYTES) {
+            if filler.set_len(length).is_err() || partition.sync().is_err() {
+                break;
+            }
+        }
     }
     partition.perform(&[Write::Remove(FILLER)])
 }
@@ -88,7 +91,11 @@ fn remove_filler(partition: &Partition) -> io::Result<()> {
 /// Moves the record of an install from `device` back to its place on the new data partition.
 pub fn restore_install_record(paths: &Paths, device: &Path, place: &Path) -> io::Result<()> {
     let lock = Lock::take(paths)?;
-    if place.exists() || !Partition::open(&lock, device).is_ok_and(|it| it.path(WAS_INSTALLED).exists()) {
+    if place.exists() {
+        return Ok(());
+    }
+    let was_installed = Partition::open(&lock, device).is_ok_and(|partition| partition.path(WAS_INSTALLED).exists());
+    if !was_installed {
         return Ok(());
     }
     files::replace(place, "", false, Location::State)?;

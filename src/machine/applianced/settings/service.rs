@@ -37,8 +37,8 @@ fn serve(paths: &Paths) -> io::Result<Infallible> {
     events.add_watch(&state::directory(paths), AddWatchFlags::IN_MOVED_TO)?;
     events.add_watch("/dev", AddWatchFlags::IN_CREATE)?;
 
-    // The files that restarted units have yet to touch, while the file on trial does not apply in full. A login before
-    // that would not prove that the change is safe.
+    // `Some` while a restarted unit has yet to apply the file on trial. Until it has, a new login does not prove that
+    // the change is safe.
     let mut pending: Option<Awaited> = None;
     let mut connections = Connections::default();
     checked_trial::resume(paths)?;
@@ -83,7 +83,8 @@ fn serve(paths: &Paths) -> io::Result<Infallible> {
 fn record_activation(paths: &Paths, is_applied: bool) -> io::Result<()> {
     let lock = Lock::take(paths)?;
     let mut state = lock.load()?;
-    state.activated(is_applied.then(state::now_ticks));
+    let applied_at = if is_applied { Some(state::now_ticks()) } else { None };
+    state.activated(applied_at);
     lock.publish(paths, &state)
 }
 
@@ -113,7 +114,7 @@ fn next_step(paths: &Paths, connections: &mut Connections) -> io::Result<Step> {
     }
 
     edits::publish(paths, &state);
-    connections.follow(paths, &state);
+    connections.end_revoked(paths, &state);
     Ok(step)
 }
 

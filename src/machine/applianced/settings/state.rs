@@ -66,7 +66,7 @@ pub fn last_good(paths: &Paths) -> Option<Zeroizing<Vec<u8>>> {
 
 /// Keeps a good file on the data partition.
 pub fn keep_as_last_good(paths: &Paths, content: &[u8]) {
-    way_back::close(paths, content);
+    way_back::forget_replaced_key(paths, content);
     replace_last_good(paths, content);
 }
 

@@ -79,7 +79,10 @@ pub fn update(paths: &Paths, lock: &Lock, partition: &Partition) -> base::Result
         return Ok(None);
     }
 
-    let checked = change(&old, &new).map_err(|error| reason(&error).into()).and_then(|()| check());
+    let checked = match change(&old, &new) {
+        Ok(()) => check(),
+        Err(error) => Err(reason(&error).into()),
+    };
     if checked.is_err()
         && let Err(error) = change(&new, &old)
     {
@@ -91,7 +94,8 @@ pub fn update(paths: &Paths, lock: &Lock, partition: &Partition) -> base::Result
 /// Copies the partition's applied files into `directory`. Returns whether there are any.
 pub fn copy_own_units(paths: &Paths, directory: &Path) -> io::Result<bool> {
     let applied = read(&state::directory(paths).join(COPIED))?;
-    write(directory, &Files::new(), &applied).map(|()| !applied.is_empty())
+    write(directory, &Files::new(), &applied)?;
+    Ok(!applied.is_empty())
 }
 
 /// The units on the partition, also if this image has left them out.

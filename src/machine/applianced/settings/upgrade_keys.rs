@@ -18,7 +18,8 @@ pub const EDIT_ADVICE: &str = "correct it between 'mount -t vfat /dev/config /me
 /// The text of the file, if there is one. The error has cause and remedy.
 pub fn upgrade_keys(paths: &Paths) -> base::Result<Option<String>> {
     let disks = appliance_status::read(paths).and_then(|status| status.disks);
-    let device = paths.resolve(&disks.ok_or("this machine has not found its disk; see 'node-agent status'")?.config);
+    let Some(disks) = disks else { return Err("this machine has not found its disk; see 'node-agent status'".into()) };
+    let device = paths.resolve(&disks.config);
     // Below `--root` the partition is a directory, as the ESP is.
     let found = if device.is_dir() {
         read(&device)

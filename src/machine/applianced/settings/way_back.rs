@@ -32,7 +32,8 @@ fn recorded(paths: &Paths, content: &[u8]) -> Option<Secret> {
 
 /// Whether the cluster of a membership file has had `key`.
 fn has_had(path: &Path, key: &Secret) -> bool {
-    membership_file::read(path).ok().flatten().is_some_and(|stored: Stored| stored.has_had(key))
+    let stored: Option<Stored> = membership_file::read(path).ok().flatten();
+    stored.is_some_and(|stored| stored.has_had(key))
 }
 
 /// Records the key of `confirmed` before a trial that has another one.
@@ -50,7 +51,7 @@ pub fn record(paths: &Paths, confirmed: &[u8], trial: &[u8]) {
 }
 
 /// Forgets the recorded key if a file with another key has been stored.
-pub fn close(paths: &Paths, stored: &[u8]) {
+pub fn forget_replaced_key(paths: &Paths, stored: &[u8]) {
     if recorded(paths, stored).is_none() {
         files::remove_or_warn(&marker(paths), "the former key may lead back to the former cluster");
     }
@@ -58,7 +59,7 @@ pub fn close(paths: &Paths, stored: &[u8]) {
 
 /// Forgets the cluster of the trial if `content` has the recorded key. `node-agent init` then restores the previous
 /// cluster. The caller must ensure that `node-agent start` is not running.
-pub fn follow(paths: &Paths, content: &[u8]) {
+pub fn leave_cluster_if_rolled_back(paths: &Paths, content: &[u8]) {
     let Some(key) = recorded(paths, content) else { return };
     if !has_had(&paths.membership(), &key) && has_had(&paths.previous_membership(), &key) {
         files::remove_or_warn(&paths.membership(), "the node may keep the key of the trial");
@@ -68,7 +69,9 @@ pub fn follow(paths: &Paths, content: &[u8]) {
 
 #[cfg(test)]
 mod tests {
-    use super::{Paths, Stored, close, follow, fs, key_of, membership_file, record};
+    use super::{
+        Paths, Stored, forget_replaced_key, fs, key_of, leave_cluster_if_rolled_back, membership_file, record,
+    };
 
     #[test]
     fn only_a_rollback_forgets_the_cluster_of_the_new_key() {
@@ -81,12 +84,12 @@ mod tests {
         for is_confirmed in [false, true] {
             join(&old);
             record(&paths, &old, &new);
-            follow(&paths, &new);
+            leave_cluster_if_rolled_back(&paths, &new);
             fs::rename(paths.membership(), paths.previous_membership()).unwrap();
             join(&new);
 
-            close(&paths, if is_confirmed { &new } else { &old });
-            follow(&paths, &old);
+            forget_replaced_key(&paths, if is_confirmed { &new } else { &old });
+            leave_cluster_if_rolled_back(&paths, &old);
 
             assert_eq!(paths.membership().exists(), is_confirmed);
         }

@@ -49,7 +49,10 @@ pub fn read_markers(data: &Path, facts: &mut Facts) {
 /// The marker with its text, if it exists. A marker that cannot be read still exists, and names no disk.
 fn read_marker(data: &Path, marker: Marker) -> Option<(Marker, String)> {
     let path = data.join(marker.file_name());
-    path.exists().then(|| (marker, fs::read_to_string(path).unwrap_or_default()))
+    if !path.exists() {
+        return None;
+    }
+    Some((marker, fs::read_to_string(path).unwrap_or_default()))
 }
 
 /// Creates the directories and links of the image's `/var` that `data` lacks. On a full disk the node runs without them.
@@ -165,18 +168,17 @@ pub fn overwrite_secrets(data: &Path) -> io::Result<()> {
 }
 
 fn overwrite(directory: &Path, is_recursive: bool) -> io::Result<()> {
-    entries(directory).try_for_each(|path| {
+    for path in entries(directory) {
         let metadata = fs::symlink_metadata(&path)?;
         if metadata.is_file() {
             let mut file = File::options().write(true).open(path)?;
             io::copy(&mut io::repeat(0).take(metadata.len()), &mut file)?;
-            file.sync_data()
+            file.sync_data()?;
         } else if metadata.is_dir() && is_recursive {
-            overwrite(&path, true)
-        } else {
-            Ok(())
+            overwrite(&path, true)?;
         }
-    })
+    }
+    Ok(())
 }
 
 /// Deletes everything but the markers that say where the node has gone.
@@ -228,7 +230,7 @@ mod tests {
 
         read_markers(&data, &mut facts);
         assert!(!facts.has_state);
-        assert_eq!(facts.markers.into_keys().collect(), vec![Marker::Installed, Marker::Machine]);
+        assert_eq!(facts.markers.into_keys().collect::<Vec<_>>(), vec![Marker::Installed, Marker::Machine]);
     }
 
     #[test]

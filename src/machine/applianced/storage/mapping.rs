@@ -30,13 +30,11 @@ pub(super) fn interpose(data: &Path, display: Display) -> io::Result<()> {
     let device = Path::new(&mount.source);
     let mapped = create(NAME, device).and_then(|mapped| mount_data(&mapped.path(), data));
 
-    mapped.or_else(|error| {
-        display
-            .show("warning", &format!("unable to map {}: {}; backups get no snapshot", mount.source, reason(&error)));
-        // The mapping may not exist. One that stays makes the mount fail.
-        drop(dmsetup(&["remove", NAME]));
-        mount_data(device, data)
-    })
+    let Err(error) = mapped else { return Ok(()) };
+    display.show("warning", &format!("unable to map {}: {}; backups get no snapshot", mount.source, reason(&error)));
+    // The mapping may not exist. One that stays makes the mount fail.
+    drop(dmsetup(&["remove", NAME]));
+    mount_data(device, data)
 }
 
 /// Maps `/var` at the first boot that has settings for backups. The settings are read only after `/var` is mounted, so
@@ -72,10 +70,9 @@ pub(crate) fn mount_disk(device: &Path, mount: impl Fn(&Path) -> nix::Result<()>
     // The next mount removes or reuses a mapping that stays.
     drop(dmsetup(&["remove", "--deferred", &name]));
 
-    mounted.or_else(|error| {
-        warn!("unable to map {}: {}; backups get no snapshot", device.display(), reason(&error));
-        mount(device)
-    })
+    let Err(error) = mounted else { return Ok(()) };
+    warn!("unable to map {}: {}; backups get no snapshot", device.display(), reason(&error));
+    mount(device)
 }
 
 /// The `MAJOR:MINOR` of the disk below the mounted device `number`.

@@ -153,14 +153,18 @@ fn random_guid(index: u128) -> Guid {
 
 /// The addresses of the network cards that are built in; without one, the machine's DMI UUID.
 pub fn machine_ids() -> Vec<String> {
-    let read = |path: &Path| Some(fs::read_to_string(path).ok()?.trim().to_owned()).filter(|id| !id.is_empty());
     let cards = crate::drivers::entries(Path::new("/sys/class/net")).filter(|link| is_built_in(link));
-    let addresses: Vec<String> = cards.filter_map(|link| read(&link.join("address"))).collect();
+    let addresses: Vec<String> = cards.filter_map(|link| read_id(&link.join("address"))).collect();
     if addresses.is_empty() {
-        read(Path::new("/sys/class/dmi/id/product_uuid")).into_iter().collect()
+        read_id(Path::new("/sys/class/dmi/id/product_uuid")).into_iter().collect()
     } else {
         addresses
     }
+}
+
+fn read_id(path: &Path) -> Option<String> {
+    let id = fs::read_to_string(path).ok()?.trim().to_owned();
+    if id.is_empty() { None } else { Some(id) }
 }
 
 fn is_built_in(link: &Path) -> bool {

@@ -98,12 +98,16 @@ fn of_running_trial(paths: &Paths) -> Option<Baseline> {
 
 /// What the configuration implies for a trial of `running`, if the stored baseline cannot be read.
 pub(super) fn in_place_of_damaged(paths: &Paths, running: &Version) -> Option<Baseline> {
-    upgrade_state::is_baseline_damaged(paths).then(|| Baseline::implied(running.to_string(), evidence::implied(paths)))
+    if !upgrade_state::is_baseline_damaged(paths) {
+        return None;
+    }
+    Some(Baseline::implied(running.to_string(), evidence::implied(paths)))
 }
 
 /// Stores the baseline of the trial of `running`, unless an install has stored that of the next trial meanwhile.
 pub(super) fn update_baseline(paths: &Paths, running: &Version, baseline: &Baseline) {
-    if !stored_baseline(paths).is_some_and(|stored| stored.is_for_newer_than(running)) {
+    let is_superseded = stored_baseline(paths).is_some_and(|stored| stored.is_for_newer_than(running));
+    if !is_superseded {
         store_baseline(paths, baseline);
     }
 }

@@ -55,7 +55,10 @@ pub(super) fn command(paths: &Paths, words: &[&str]) -> Result<(), Failure> {
             let file = io::stdin().as_fd().try_clone_to_owned().map(File::from).map_err(|error| reason(&error).into());
             let progress = |transfer| send(&Message::Progress(transfer));
             let result = file.and_then(|file| upgrade(paths, &file, *step == "install", &progress));
-            send(&result.map_or_else(|cause| Message::Refused(cause.to_string()), |()| Message::Done));
+            match result {
+                Ok(()) => send(&Message::Done),
+                Err(cause) => send(&Message::Refused(cause.to_string())),
+            }
             Ok(())
         }
         _ => Err(usage()),
@@ -85,7 +88,9 @@ fn upgrade(paths: &Paths, file: &File, installs: bool, progress: &dyn Fn(Transfe
     };
 
     let mut facts = esp.facts().map_err(unwritable)?;
-    facts.command_lines.extend(upkeep::upgrade::uki::command_line(&image.start()).map(|line| (new.clone(), line)));
+    if let Some(line) = upkeep::upgrade::uki::command_line(&image.start()) {
+        facts.command_lines.insert(new.clone(), line);
+    }
     let plan = facts.install(running, new).map_err(|NotNewer(newest)| {
         let relation = if *new == newest { "the same as" } else { "older than" };
         format!(

@@ -208,6 +208,9 @@ fn unpack_programs(esp: &Esp, loader: BootLoader, version: &Version, root: &Path
     // cpio may exit before the padding of the archive, so cat reads the rest.
     let script = format!("set -o pipefail; zstd -dcq | {{ cpio -idu {wanted} && cat; }} >/dev/null 2>&1");
     let mut child = Command::new("sh").args(["-c", &script]).current_dir(root).stdin(Stdio::piped()).spawn()?;
-    let written = child.stdin.take().map_or(Ok(()), |mut input| input.write_all(initrd));
+    let written = match child.stdin.take() {
+        Some(mut input) => input.write_all(initrd),
+        None => Ok(()),
+    };
     if child.wait()?.success() { written } else { Err(damaged()) }
 }

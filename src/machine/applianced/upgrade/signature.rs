@@ -22,10 +22,11 @@ pub(super) fn trusted_keys(paths: &Paths) -> base::Result<TrustedKeys> {
         .map_err(|cause| format!("{}: {cause}; build the image again", path.display()))?;
 
     let trusted = match settings::upgrade_keys(paths)? {
-        Some(text) => image.and(
-            TrustedKeys::parse(&text)
-                .map_err(|cause| format!("upgrade.pub on the partition config: {cause}; {}", settings::EDIT_ADVICE))?,
-        ),
+        Some(text) => {
+            let owners_keys = TrustedKeys::parse(&text)
+                .map_err(|cause| format!("upgrade.pub on the partition config: {cause}; {}", settings::EDIT_ADVICE))?;
+            image.and(owners_keys)
+        }
         None => image.or_logins(&config_file::read_or_warn(paths).unwrap_or_default().login.keys),
     };
     trusted.require_any()?;

@@ -32,10 +32,14 @@ const MESH_UNITS: [&str; 3] = ["wg0", "gossip", "node-agent"];
 pub(super) fn prepare(paths: &Paths, running: &Version) {
     let baseline = baseline(paths, running);
     let stored = FILE.intact(paths).filter(|record| record.soak.version == *running);
-    let record = stored.or_else(|| legacy_record(paths, running, &baseline));
-    let Some(mut record) = record.filter(|record| record.soak.stage == Stage::Installed) else { return };
+    let Some(mut record) = stored.or_else(|| legacy_record(paths, running, &baseline)) else { return };
+    if record.soak.stage != Stage::Installed {
+        return;
+    }
 
-    record.node_yaml = record.node_yaml.or_else(|| node_yaml_hash(paths));
+    if record.node_yaml.is_none() {
+        record.node_yaml = node_yaml_hash(paths);
+    }
     record.settings = settings_hash(paths);
 
     // A server that was not Ready at the install has recorded nothing of its k3s.
@@ -89,8 +93,8 @@ pub(super) fn run(paths: &Paths) -> Result<(), Failure> {
 
 /// Whether the unit `upgrade` has yet to mark the running image good, or to find that it is not on trial.
 fn awaits_verdict(paths: &Paths) -> bool {
-    let status = appliance_status::read(paths).filter(|status| status.disks.is_some());
-    status.is_some_and(|status| status.may_roll_back() || status.upgrade.is_none())
+    let Some(status) = appliance_status::read(paths) else { return false };
+    status.disks.is_some() && (status.may_roll_back() || status.upgrade.is_none())
 }
 
 /// Runs the checks until the soak has a result; `None` if another process has ended it.
@@ -134,7 +138,8 @@ fn watch(paths: &Paths, mut record: Record) -> Option<Record> {
 /// The results of the `expected` checks, without the failures that the owner has caused.
 fn results(paths: &Paths, record: &Record, expected: &BTreeSet<Check>) -> Results {
     let mut results = health::checks::run(paths, Some(expected));
-    results.excuse_mistakes(record.settings.is_some() && record.settings != settings_hash(paths));
+    let has_new_settings = record.settings.is_some() && record.settings != settings_hash(paths);
+    results.excuse_mistakes(has_new_settings);
     baseline(paths, &record.soak.version).excuse_edits(&mut results, &supervisor::units(), &own_units::present(paths));
     results
 }
