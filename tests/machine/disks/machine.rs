@@ -194,10 +194,9 @@ impl Machine {
                     let covers = |offset: &u64| (range.from..range.from + range.bytes).contains(offset);
                     self.write(to, source.image.iter().copied().filter(covers).map(Write::ImagePart).collect());
                     for (offset, length) in BOOT_PARTS.into_iter().filter(|(offset, _)| covers(offset)) {
-                        self.write(
-                            to,
-                            self.media[to].writes(offset, &source.read(offset, 512).expect("a sector")[..length]),
-                        );
+                        let sector = source.read(offset, 512).expect("a sector");
+                        let writes = self.media[to].writes(offset, &sector[..length]);
+                        self.write(to, writes);
                     }
                 }
             }

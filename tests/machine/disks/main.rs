@@ -61,8 +61,14 @@ fn survives_two_cuts(media: Media, fault: &Fault) -> Result<usize, String> {
     // Every state is booted with UEFI. A BIOS behaves differently only while the primary GPT is invalid, so only those
     // states are also booted with a BIOS.
     let is_torn = |stick: &Medium| !matches!(stick.probe(STICK).gpt, Some((_, Copy::Primary)));
-    let under_bios = states.iter().filter(|state| grub_finds_esp && is_torn(&state[STICK]));
-    for (state, has_bios) in states.iter().map(|state| (state, false)).chain(under_bios.map(|state| (state, true))) {
+    let mut boots: Vec<_> = states.iter().map(|state| (state, false)).collect();
+    for state in &states {
+        if grub_finds_esp && is_torn(&state[STICK]) {
+            boots.push((state, true));
+        }
+    }
+
+    for (state, has_bios) in boots {
         let before = state[STICK].files.get(IDENTITY);
         let mut machine = Machine::new(state.clone(), 4);
         machine.has_bios = has_bios;
@@ -173,7 +179,7 @@ fn install(machine: &mut Machine, erase: bool) -> Result<(), String> {
 
 /// Boots each disk alone. At most one disk may run the node `identity`, and no disk may run another node. The exception
 /// is `old`, a node that the install was allowed to erase.
-fn has_one_node(state: &Media, identity: &str, old: Option<&str>) -> Result<(), String> {
+fn check_at_most_one_node(state: &Media, identity: &str, old: Option<&str>) -> Result<(), String> {
     let node = |disk: &'static str| {
         let mut machine = Machine::new([(disk, state[disk].clone())].into(), 5);
         machine.boot(disk);
@@ -191,7 +197,7 @@ fn install_survives_cuts(target: Medium, fault: &Fault) -> Result<usize, String>
     let states = cuts([(STICK, stick), (DISK, target)].into(), 2, fault, |machine| drop(install(machine, erase)));
 
     for state in &states {
-        has_one_node(state, &identity, old.as_deref())?;
+        check_at_most_one_node(state, &identity, old.as_deref())?;
         state[DISK].starts_grub()?;
 
         let mut machine = Machine::new(state.clone(), 3);
@@ -244,7 +250,8 @@ fn the_first_boot_and_an_install_keep_the_active_flag_of_the_stick() {
     };
     for status in [0, 0x80] {
         let stick = with_status(Medium::from_image(2000 * MIB, IMAGE_GUIDS), status);
-        let mut machine = Machine::new([(STICK, stick), (DISK, with_status(used_stick(9).0, status ^ 0x80))].into(), 2);
+        let disk_with_other_status = with_status(used_stick(9).0, status ^ 0x80);
+        let mut machine = Machine::new([(STICK, stick), (DISK, disk_with_other_status)].into(), 2);
         assert_eq!(install(&mut machine, true), Ok(()));
         assert_eq!([STICK, DISK].map(|disk| machine.media[disk].read(0, 512).expect("an MBR")[446]), [status; 2]);
     }
@@ -280,7 +287,7 @@ fn no_failed_action_of_an_install_loses_the_node() {
             assert!(index > 30, "only {index} actions");
             return;
         }
-        assert_eq!(has_one_node(&machine.media, &identity, None), Ok(()), "action {index}");
+        assert_eq!(check_at_most_one_node(&machine.media, &identity, None), Ok(()), "action {index}");
         assert_eq!(machine.boot(STICK), Some(Outcome::OnDisk), "action {index}");
         assert_eq!(machine.identity.as_ref(), Some(&identity), "action {index}");
     }
@@ -351,7 +358,7 @@ fn an_emptied_stick_is_a_new_node_only_in_another_machine() {
 
     alone.id = "52:54:00:00:00:02";
     assert_eq!(alone.boot(STICK), Some(Outcome::OnDisk));
-    assert!(alone.identity.is_some_and(|new| new != identity));
+    assert_ne!(alone.identity.expect("an identity"), identity);
 }
 
 #[test]

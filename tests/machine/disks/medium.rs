@@ -165,7 +165,8 @@ impl Medium {
     /// What an install finds on this disk.
     pub fn contents(&self, path: &str) -> Contents {
         // blkid ignores the 440 bytes of boot code, and finds a signature in the rest of the first two sectors.
-        let signature = (self.read_sectors(0, 1024)[440..] != [0; 584]).then_some(PARTITIONS);
+        let has_signature = self.read_sectors(0, 1024)[440..].iter().any(|byte| *byte != 0);
+        let signature = has_signature.then_some(PARTITIONS);
         let sample = || if self.sectors.is_empty() { Bytes::Zeros } else { Bytes::Data };
         Contents::of(signature, Some(&self.probe(path)), sample)
     }
@@ -184,7 +185,9 @@ impl Medium {
     pub fn esp_for_grub(&self) -> Option<Guid> {
         let entry = self.read_sectors(2 * 512, 512);
         // An entry has the partition's GUID in bytes 16 to 31, and then its first sector.
-        (entry[32..40] == 2048_u64.to_le_bytes()).then(|| Guid::from_disk(entry[16..32].try_into().expect("16 bytes")))
+        let guid = Guid::from_disk(entry[16..32].try_into().expect("16 bytes"));
+        let is_intact = entry[32..40] == 2048_u64.to_le_bytes();
+        is_intact.then_some(guid)
     }
 
     /// Whether this text is anywhere on the disk.
