@@ -48,8 +48,14 @@ pub(crate) fn sockets(name: &str, tunnel: Option<Ipv4Addr>, members: &[Member], 
 
     // The tunnel comes first, because it also passes NAT. The outer address follows, because gossip may be bound to it
     // alone.
-    let hosts = tunnel.map(IpAddr::from).into_iter().chain(member.map(|member| member.addr));
-    hosts.map(|host| SocketAddr::new(host, port)).collect()
+    let mut sockets = Vec::new();
+    if let Some(tunnel) = tunnel {
+        sockets.push(SocketAddr::new(IpAddr::V4(tunnel), port));
+    }
+    if let Some(member) = member {
+        sockets.push(SocketAddr::new(member.addr, port));
+    }
+    sockets
 }
 
 /// A request that is sealed for one peer. The peer recognises a repetition by its nonce.

@@ -39,6 +39,19 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// reach a member through its mesh address.
 const INHERITED_DETOURS_LIFETIME: Duration = Duration::from_secs(10);
 
+/// The tags that this node may announce besides the [`TAGS`] of its record.
+const FURTHER_TAGS: [&str; 9] = [
+    FIRST_TAG,
+    SOFTWARE_TAG,
+    COMMIT_TAG,
+    k3s_policy::TAG,
+    k3s_policy::restore::TAG,
+    membership::TAG,
+    membership::EPHEMERAL_TAG,
+    expelled::TAG,
+    mesh::other_addresses::TAG,
+];
+
 /// What this node announces in gossip, and how it reaches gossip.
 #[derive(Clone)]
 pub struct Own {
@@ -165,21 +178,9 @@ async fn set_detours(own: &Own, detours: &mut watch::Receiver<Tags>) {
 async fn announce_tags(client: &mut Client, own: &Own, members: &[Member]) -> Result<(), Error> {
     let Some(me) = members.iter().find(|member| member.name == own.name) else { return Ok(()) };
     let tags = own.tags.borrow().clone();
-    let obsolete: Vec<&str> = TAGS
-        .into_iter()
-        .chain([
-            FIRST_TAG,
-            SOFTWARE_TAG,
-            COMMIT_TAG,
-            k3s_policy::TAG,
-            k3s_policy::restore::TAG,
-            membership::TAG,
-            membership::EPHEMERAL_TAG,
-            expelled::TAG,
-            mesh::other_addresses::TAG,
-        ])
-        .filter(|tag| me.tags.contains_key(*tag) && !tags.contains_key(*tag))
-        .collect();
+    let mut obsolete: Vec<&str> = TAGS.to_vec();
+    obsolete.extend(FURTHER_TAGS);
+    obsolete.retain(|tag| me.tags.contains_key(*tag) && !tags.contains_key(*tag));
 
     if obsolete.is_empty() && tags.iter().all(|(key, value)| me.tags.get(key) == Some(value)) {
         return Ok(());
@@ -278,5 +279,7 @@ pub async fn join(own: Own, targets: Vec<String>, out: Sender<Event>) {
 pub(super) fn members(paths: &Paths) -> Option<Vec<Member>> {
     let gossip = Gossip::read(paths).ok()?;
     let asked = async { Client::connect(&gossip.rpc_addr, &gossip.rpc_auth).await?.members().await };
-    runtime().ok()?.block_on(async { timeout(MEMBERS_TIMEOUT, asked).await }).ok()?.ok()
+    let runtime = runtime().ok()?;
+    let answer = runtime.block_on(async { timeout(MEMBERS_TIMEOUT, asked).await }).ok()?;
+    answer.ok()
 }

@@ -49,10 +49,17 @@ pub(super) fn write_serf_json(paths: &Paths, node: &Node, present: &Config) -> R
 /// The address on which gossip listens. The default, 0.0.0.0, includes IPv6 if this node announces an IPv6 address, or
 /// if its host has one through which a node without IPv4 may join.
 fn gossip_bind(config: &Config, announced: IpAddr) -> IpAddr {
-    let is_pinned = matches!(config.discovery.advertise, Some(Advertise::Address(_)));
-    let serves_both = || !is_pinned && underlay::has_lan_address(IpAddr::is_ipv6) && underlay::has_dual_stack_sockets();
     let bind = config.discovery.bind_addr;
-    if bind.is_unspecified() && (announced.is_ipv6() || serves_both()) { Ipv6Addr::UNSPECIFIED.into() } else { bind }
+    if !bind.is_unspecified() {
+        return bind;
+    }
+    if announced.is_ipv6() {
+        return Ipv6Addr::UNSPECIFIED.into();
+    }
+
+    let is_pinned = matches!(config.discovery.advertise, Some(Advertise::Address(_)));
+    let serves_both = !is_pinned && underlay::has_lan_address(IpAddr::is_ipv6) && underlay::has_dual_stack_sockets();
+    if serves_both { Ipv6Addr::UNSPECIFIED.into() } else { bind }
 }
 
 /// Stores `moved`, the node's record with a new mesh address, and updates the files that contain the address. Fails if

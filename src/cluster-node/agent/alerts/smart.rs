@@ -27,14 +27,15 @@ impl Monitor {
             self.0.as_ref().is_none_or(|(began, thread)| began.elapsed() >= CHECK_INTERVAL && thread.is_finished());
         if is_due {
             let paths = paths.clone();
-            self.0 = thread::Builder::new().spawn(move || check(&paths)).ok().map(|thread| (Instant::now(), thread));
+            let spawned = thread::Builder::new().spawn(move || check(&paths));
+            self.0 = spawned.ok().map(|thread| (Instant::now(), thread));
         }
     }
 }
 
 fn check(paths: &Paths) {
-    let names =
-        files::entries(paths.resolve(Path::new("/sys/block"))).filter_map(|it| it.file_name().into_string().ok());
+    let entries = files::entries(paths.resolve(Path::new("/sys/block")));
+    let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
     let devices =
         names.filter(|name| name.starts_with("sd") || name.starts_with("nvme")).map(|name| format!("/dev/{name}"));
 
@@ -66,5 +67,11 @@ fn check(paths: &Paths) {
 fn is_real_disk(paths: &Paths, device: &str) -> bool {
     let directory = paths.resolve(Path::new(&device.replacen("/dev", "/sys/block", 1)));
     let read = |name| fs::read_to_string(directory.join(name)).unwrap_or_default();
-    read("removable").trim() != "1" && !is_virtual(&(read("device/vendor") + &read("device/model")))
+    let is_removable = read("removable").trim() == "1";
+    if is_removable {
+        return false;
+    }
+
+    let vendor_and_model = read("device/vendor") + &read("device/model");
+    !is_virtual(&vendor_and_model)
 }

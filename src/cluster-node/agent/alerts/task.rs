@@ -145,8 +145,8 @@ impl Performer {
                     let message = Message::parse(&self.input.keyring, from, self.address, &datagram);
                     self.name_of(from).zip(message).map(|(name, message)| Event::Message(name, message))
                 }
-                Some(Ok((length, from))) = async { Some(self.socket.as_ref()?.recv_from(&mut buffer).await) } => {
-                    self.summary(from, &buffer[..length])
+                Some((length, from)) = receive(self.socket.as_ref(), &mut buffer) => {
+                    self.summary_event(from, &buffer[..length])
                 }
                 Some(done) = self.jobs.join_next() => done.ok(),
                 () = sleep(time_left.unwrap_or_default()), if time_left.is_some() => Some(Event::Wake),
@@ -166,7 +166,7 @@ impl Performer {
         self.input.addresses.iter().find(|(_, known)| **known == address).map(|(name, _)| name.clone())
     }
 
-    fn summary(&self, from: SocketAddr, datagram: &[u8]) -> Option<Event> {
+    fn summary_event(&self, from: SocketAddr, datagram: &[u8]) -> Option<Event> {
         let SocketAddr::V4(from) = from else { return None };
         if from.port() != PORT {
             return None;
@@ -273,6 +273,11 @@ impl Performer {
         }
         self.status = status;
     }
+}
+
+/// Waits for a datagram, and returns its length and its sender; `None` if there is no socket, or after an error.
+async fn receive(socket: Option<&UdpSocket>, buffer: &mut [u8]) -> Option<(usize, SocketAddr)> {
+    socket?.recv_from(buffer).await.ok()
 }
 
 /// Posts `text`. If it arrives, the URL works, so the finding about a failed test post is cleared.

@@ -43,12 +43,15 @@ impl<'a> Coverage<'a> {
     /// What a backup run has missed. `line` has the earlier runs of this node. `borders` are the directories that
     /// restic has skipped because they belong to other file systems.
     pub(super) fn omissions(&self, line: &Line, borders: &[PathBuf]) -> Omissions {
-        let borders = borders.iter().filter(|path| match mount_table::at(&self.table, path) {
-            Some(mount) => self.is_unsaved(mount),
-            None => true,
-        });
-        let left_out = borders.cloned().chain(self.disks_left_out()).chain(self.volumes_left_out());
-        let left_out = BTreeSet::from_iter(left_out.map(|path| self.shown(&path)));
+        let mut left_out = BTreeSet::new();
+        for border in borders {
+            let mount = mount_table::at(&self.table, border);
+            if mount.is_none_or(|mount| self.is_unsaved(mount)) {
+                left_out.insert(self.shown(border));
+            }
+        }
+        left_out.extend(self.disks());
+        left_out.extend(self.volumes_left_out().iter().map(|path| self.shown(path)));
 
         Omissions {
             left_out: left_out.into_iter().collect(),
@@ -84,14 +87,14 @@ impl<'a> Coverage<'a> {
 
     /// Whether the disk at `point` may have files outside the sources and the destination.
     fn has_other_files(&self, point: &Path) -> bool {
-        let destination = self.destination();
-        let known = || self.sources.iter().map(|source| source.path.as_path()).chain(destination.as_deref());
-        let volumes = self.volume_directory();
-        if point == volumes || known().any(|path| path == point) {
+        let mut known = Vec::from_iter(self.sources.iter().map(|source| source.path.clone()));
+        known.extend(self.destination());
+        known.push(self.volume_directory());
+        if known.iter().any(|path| path.as_path() == point) {
             return false;
         }
 
-        let leads_to_known = |entry: &Path| known().chain([volumes.as_path()]).any(|path| path.starts_with(entry));
+        let leads_to_known = |entry: &Path| known.iter().any(|path| path.starts_with(entry));
         if !leads_to_known(point) {
             return true;
         }

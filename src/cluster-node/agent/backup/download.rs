@@ -105,12 +105,14 @@ fn remove_sparse_files(directory: &Path) {
 
 /// Whether the `fetched` files are shorter than `snapshot` says, because `restic repair` has truncated them.
 pub(super) fn is_cut(snapshot: &Snapshot, fetched: &Path) -> bool {
-    with_actual_kind(snapshot, fetched).kind != snapshot.kind
+    let actual = with_actual_kind(snapshot, fetched);
+    actual.kind != snapshot.kind
 }
 
 /// `snapshot` with the kind that its `fetched` files show. `restic repair` cuts damaged files short, and keeps the tags.
 pub(super) fn with_actual_kind(snapshot: &Snapshot, fetched: &Path) -> Snapshot {
-    let is_cut = Tree::of(fetched.parent().unwrap_or(fetched)).contents.bytes < snapshot.bytes;
+    let stage = fetched.parent().unwrap_or(fetched);
+    let is_cut = Tree::of(stage).contents.bytes < snapshot.bytes;
     Snapshot { kind: if is_cut { Kind::Partial } else { snapshot.kind }, ..snapshot.clone() }
 }
 
@@ -178,7 +180,10 @@ fn restore_with_retries(restic: &Restic, lock: &Lock, snapshot: &Snapshot, stage
             continue;
         }
 
-        let error = disconnection.map_or(error, Error::Absent);
+        let error = match disconnection {
+            Some(cause) => Error::Absent(cause),
+            None => error,
+        };
         if !matches!(error, Error::Failed(_)) {
             return Err(Failure::Repository(error.into()));
         }
@@ -217,7 +222,8 @@ pub(super) fn salvage(missing: &Files, fetched: &Path, target: &Path) -> String 
 
     if missing.names.len() > MAX_NAMES {
         let list = format!("{}.missing", directory.display());
-        if fs::write(&list, String::from_iter(missing.names.iter().flat_map(|name| [name, "\n"]))).is_ok() {
+        let lines: String = missing.names.iter().map(|name| format!("{name}\n")).collect();
+        if fs::write(&list, lines).is_ok() {
             message += &format!(" ({list} names all that are missing or damaged)");
         }
     }

@@ -60,15 +60,14 @@ fn run_on_snapshot<T: Send>(
     directory: &Path,
     work: impl FnOnce() -> base::Result<T> + Send,
 ) -> base::Result<T> {
-    let snapshot = take(&place.data, directory).map_err(|error| reason(&error))?;
+    let snapshot = take_snapshot(&place.data, directory).map_err(|error| reason(&error))?;
 
-    let run = || -> base::Result<T> {
-        match with_snapshot_mounted(&snapshot, place, directory, work) {
-            Ok(result_of_work) => result_of_work,
-            Err(error) => Err(reason(&error).into()),
-        }
+    let run = || with_snapshot_mounted(&snapshot, place, directory, work);
+    let result = match thread::scope(|scope| scope.spawn(run).join()) {
+        Ok(Ok(result_of_work)) => result_of_work,
+        Ok(Err(mount_error)) => Err(reason(&mount_error).into()),
+        Err(_panic) => Err("it has crashed".into()),
     };
-    let result = thread::scope(|scope| scope.spawn(run).join()).unwrap_or_else(|_| Err("it has crashed".into()));
 
     // A valid snapshot reports its use as USED/TOTAL.
     let status = dmsetup(&["status", SNAPSHOT]).map_err(|error| reason(&error))?;
@@ -91,7 +90,10 @@ pub(crate) fn release(_: &Lock) {
     }
 
     // A failure on one disk must not keep the table of another from being restored.
-    let restored = Mapped::of_data().map(|data| restore_table(&data)).fold(Ok(()), io::Result::and);
+    let mut restored = Ok(());
+    for data in Mapped::of_data() {
+        restored = restored.and(restore_table(&data));
+    }
     let removed = dmsetup(&["remove", "--retry", SNAPSHOT]);
     if let Err(error) = restored.and(removed) {
         warn!("unable to end the snapshot of the backup: {}; a reboot ends it", reason(&error));
@@ -114,7 +116,7 @@ fn locate(directory: &Path) -> Option<Place> {
     Some(Place { data: Mapped::with_number(&mount.device)?, kind: mount.fstype.clone(), inner })
 }
 
-fn take(data: &Mapped, directory: &Path) -> io::Result<Mapped> {
+fn take_snapshot(data: &Mapped, directory: &Path) -> io::Result<Mapped> {
     tool("modprobe", &["-a", "loop", "dm-snapshot"])?;
     let partition = data.partition()?;
     let store = File::from(memfd_create("backup-snapshot", MFdFlags::MFD_CLOEXEC)?);
@@ -140,7 +142,8 @@ fn take(data: &Mapped, directory: &Path) -> io::Result<Mapped> {
 fn memory_bytes() -> io::Result<u64> {
     let text = fs::read_to_string("/proc/meminfo")?;
     let total = text.lines().find_map(|line| line.strip_prefix("MemTotal:")?.split_whitespace().next());
-    total.and_then(base::text::number::<u64>).map(|kib| kib << 10).ok_or_else(|| io::ErrorKind::InvalidData.into())
+    let kib = total.and_then(base::text::number::<u64>).ok_or(io::ErrorKind::InvalidData)?;
+    Ok(kib << 10)
 }
 
 /// Runs `work` in a new mount namespace of this thread, in which the snapshot is mounted over `directory`. So restic

@@ -51,7 +51,8 @@ pub(super) fn stage_settings(
     for (from, name) in k3s::REGISTRATION_FILES.into_iter().chain([REGISTRIES]) {
         copy_if_present(&paths.resolve(Path::new(from)), &directory.join(name))?;
     }
-    write(MANIFEST, &Zeroizing::new(serde_json::to_vec(&manifest(paths, config, sources))?))
+    let json = Zeroizing::new(serde_json::to_vec(&manifest(paths, config, sources))?);
+    write(MANIFEST, &json)
 }
 
 fn copy_if_present(from: &Path, to: &Path) -> io::Result<()> {
@@ -72,7 +73,10 @@ fn save_partition(directory: &Path) -> io::Result<()> {
 }
 
 fn manifest(paths: &Paths, config: &Config, sources: Option<Vec<String>>) -> Manifest {
-    let token = k3s::token(paths, config).ok().flatten().or_else(|| k3s::server_token(paths));
+    let token = match k3s::token(paths, config) {
+        Ok(Some(configured)) => Some(configured),
+        _ => k3s::server_token(paths),
+    };
     let auth_key = gossip_key(paths).map(|key| AuthKey::for_invitation(config.cluster.auth_key.clone(), key, token));
     let address = host_address::reachable(config, config.networking.subnet);
 

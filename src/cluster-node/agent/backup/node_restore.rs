@@ -62,7 +62,7 @@ pub(crate) fn advance(
     let Some(intent) = node_restore::unfinished(paths) else { return Ok(()) };
     let mut successor = Successor { paths, config, lock, intent };
 
-    match successor.finish(remove) {
+    match successor.perform_stages(remove) {
         Ok(Progress::Next(_)) => Ok(()),
         Ok(Progress::Waits(cause)) => successor.store_obstacle(cause),
         Ok(Progress::Lacks(causes)) => {
@@ -79,7 +79,7 @@ pub(crate) fn advance(
 
 impl Successor<'_> {
     /// Performs the stages until one does not end, and returns the progress of the last one.
-    fn finish(&mut self, remove: impl Fn(&NodeId) -> base::Result<()>) -> base::Result<Progress> {
+    fn perform_stages(&mut self, remove: impl Fn(&NodeId) -> base::Result<()>) -> base::Result<Progress> {
         if node_restore::pending_path(self.paths).exists() {
             return Ok(Progress::Waits("its settings are not applied yet; start this node again".to_owned()));
         }
@@ -143,12 +143,13 @@ impl Successor<'_> {
         let mut causes = Vec::new();
         for index in 0..self.intent.items.len() {
             // Each step works on a copy of the item, which is stored if it has changed. An item may take several steps.
-            while let Some(mut item) = self.intent.items.get(index).filter(|item| item.is_missing()).cloned() {
+            while self.intent.items[index].is_missing() {
+                let mut item = self.intent.items[index].clone();
                 let result = self.step(&restic, &mut item);
                 let name = volume::name(&item.target);
                 let replaces = item.replaces;
-                if let Some(stored) = self.intent.items.get_mut(index).filter(|stored| **stored != item) {
-                    *stored = item;
+                if self.intent.items[index] != item {
+                    self.intent.items[index] = item;
                     self.store()?;
                 }
 

@@ -36,27 +36,35 @@ impl Repository {
         lock: Option<&Lock>,
     ) -> base::Result<Self> {
         let Some(from) = from else { return Repository::read(paths, settings, lock) };
-        let open_named = |name: &str| {
-            let node = config::value::name(name).map_err(|invalid| format!("--from {from}: {invalid}"))?;
-            Repository::read(paths, Settings { backup: settings.backup.clone(), node }, lock)
-        };
 
         if let Some((name, id)) = from.split_once('/') {
-            return open_named(name)?.choose(id);
+            return Repository::read_of_node(paths, &settings, name, from, lock)?.choose(id);
         }
         if let Some(name) = member_name(paths, from) {
-            return open_named(&name)?.choose(from);
+            return Repository::read_of_node(paths, &settings, &name, from, lock)?.choose(from);
         }
         if from.len() >= ID_CHARS
-            && let Ok(own) = open_named(&settings.node)
+            && let Ok(own) = Repository::read_of_node(paths, &settings, &settings.node, from, lock)
             && let Ok(chosen) = own.choose(from)
         {
             return Ok(chosen);
         }
 
-        let other = open_named(from)?;
+        let other = Repository::read_of_node(paths, &settings, from, from, lock)?;
         other.require("check backup.to, and if that is an id, write --from NAME/ID")?;
         Ok(other)
+    }
+
+    /// Reads the repository of the node `name`. `from` is the option as it was typed, for the error.
+    fn read_of_node(
+        paths: &Paths,
+        settings: &Settings,
+        name: &str,
+        from: &str,
+        lock: Option<&Lock>,
+    ) -> base::Result<Repository> {
+        let node = config::value::name(name).map_err(|invalid| format!("--from {from}: {invalid}"))?;
+        Repository::read(paths, Settings { backup: settings.backup.clone(), node }, lock)
     }
 
     fn read(paths: &Paths, mut settings: Settings, lock: Option<&Lock>) -> base::Result<Repository> {
@@ -80,8 +88,8 @@ impl Repository {
     /// Chooses the backups of the node whose id begins with `id`.
     pub(super) fn choose(self, id: &str) -> base::Result<Repository> {
         let all = self.require("check the name")?;
-        let Some(chosen) = all.iter().map(|it| &it.node_id).find(|node_id| is_id_or_prefix(id, node_id)).cloned()
-        else {
+        let mut node_ids = all.iter().map(|snapshot| &snapshot.node_id);
+        let Some(chosen) = node_ids.find(|node_id| is_id_or_prefix(id, node_id)).cloned() else {
             let name = &self.settings.node;
             let remedy = format!("'node-agent backup list --from {name}' shows the ids");
             return Err(format!("{name} has no backup by a node with the id {id}; {remedy}").into());

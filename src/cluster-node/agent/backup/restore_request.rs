@@ -60,7 +60,7 @@ struct Saved {
 }
 
 /// Stores the intent, and restarts the node. An earlier intent is replaced, unless its restore of etcd has begun.
-pub(crate) fn place(paths: &Paths, config: &Config, settings: Settings, request: &RestoreRequest) -> base::Result<()> {
+pub(crate) fn submit(paths: &Paths, config: &Config, settings: Settings, request: &RestoreRequest) -> base::Result<()> {
     let is_restoring = node_restore::unfinished(paths).is_some_and(|intent| intent.stage < Stage::Etcd);
     let lock = if is_restoring { Lock::take_from_restore(paths)? } else { Lock::take(paths)? };
 
@@ -152,7 +152,9 @@ fn prepare(
 
     let earlier_items = earlier.map(|intent| intent.items.as_slice()).unwrap_or_default();
     let (mut items, notes) = backups.files(&saved.manifest);
-    items.iter_mut().for_each(|item| item.follow(earlier_items));
+    for item in &mut items {
+        item.follow(earlier_items);
+    }
 
     let (series, position) = backups.end();
     let Manifest { address, seeds, members, .. } = &saved.manifest;
@@ -195,7 +197,9 @@ fn prepare(
         earlier: earlier_items,
     };
     print_text(&plan.text())?;
-    if let Some(address) = address.as_ref().filter(|address| roll_call::has_stranger(address, &key)) {
+    if let Some(address) = address
+        && roll_call::has_stranger(address, &key)
+    {
         warn!("a node with another key is at {address}, where {0} was; make sure that {0} is off", request.name);
     }
     if !request.is_confirmed && confirm(&format!("Make this node the successor of {}?", request.name)) == Some(false) {
@@ -371,9 +375,11 @@ fn restart(paths: &Paths) -> base::Result<()> {
         supervisor::reboot()
     } else {
         drop(print_text(&format!("{goes_on}\n")));
-        let is_wanted =
-            |unit: &&str| !matches!(supervisor::state(unit), Some(ActiveState::NotFound | ActiveState::Inactive));
-        let units = Vec::from_iter(UNITS.into_iter().filter(|unit| *unit != "k3s" || is_wanted(unit)));
+        let is_k3s_off = matches!(supervisor::state("k3s"), Some(ActiveState::NotFound | ActiveState::Inactive));
+        let mut units = UNITS.to_vec();
+        if is_k3s_off {
+            units.retain(|unit| *unit != "k3s");
+        }
         supervisor::request(Request::Restart, &units)
     };
     requested.map_err(|error| format!("{error}; the restore begins at the next start of this node").into())

@@ -19,9 +19,14 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 /// The living nodes except `own_id`, according to any of the nodes at `addresses` that has this key.
 pub(super) fn living(addresses: &[String], key: &[u8], own_id: Option<&str>) -> Vec<Living> {
     let Ok(keyring) = Key::new(key).and_then(Keyring::new) else { return Vec::new() };
-    let all: Vec<NodeState> = thread::scope(|scope| {
+    let mut all: Vec<NodeState> = Vec::new();
+    thread::scope(|scope| {
         let threads = Vec::from_iter(addresses.iter().map(|address| scope.spawn(|| members(address, &keyring))));
-        threads.into_iter().filter_map(|thread| thread.join().ok()?).flatten().collect()
+        for thread in threads {
+            if let Ok(Some(nodes)) = thread.join() {
+                all.extend(nodes);
+            }
+        }
     });
 
     all.iter().filter_map(|node| as_living(node, own_id)).collect()
@@ -67,7 +72,10 @@ fn members(address: &str, keyring: &Keyring) -> Option<Vec<NodeState>> {
     let mut incoming = Incoming::<Reply>::new();
     let mut buffer = [0; 4096];
     loop {
-        let length = stream.read(&mut buffer).ok().filter(|length| *length > 0)?;
+        let length = stream.read(&mut buffer).ok()?;
+        if length == 0 {
+            return None;
+        }
         match incoming.feed(buffer.get(..length)?, &layers).ok()? {
             Some(Reply::PushPull(state)) => return Some(state.nodes),
             Some(_) => return None,

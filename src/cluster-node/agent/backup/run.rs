@@ -72,7 +72,7 @@ pub(crate) fn run(paths: &Paths, config: &Config, settings: &Settings, lock: &Lo
     store(paths, &state);
 
     match Run::open(paths, config, settings, lock, &mut state, was_last_run_killed) {
-        Ok(run) => run.finish()?,
+        Ok(run) => run.perform()?,
         Err(cause) => {
             state.end(clock::unix_time(), Err(cause.clone()));
             store(paths, &state);
@@ -171,7 +171,7 @@ impl<'a> Run<'a> {
         self.writer.line(&self.all)
     }
 
-    fn finish(mut self) -> base::Result<()> {
+    fn perform(mut self) -> base::Result<()> {
         let is_repository_usable = self.save_all().is_ok();
         let result =
             if self.failures.is_empty() { Ok(self.live.clone()) } else { Err(self.failures.join(", and ").into()) };
@@ -215,7 +215,7 @@ impl<'a> Run<'a> {
     }
 
     /// Records that the source `name` is not saved. Returns an error if the run cannot go on.
-    fn fail(&mut self, name: &str, error: &Error) -> Result<(), Unusable> {
+    fn record_failure(&mut self, name: &str, error: &Error) -> Result<(), Unusable> {
         self.failures.push(format!("{name} is not saved: {error}"));
         self.is_full |= error.is_full();
 
@@ -256,12 +256,12 @@ impl<'a> Run<'a> {
 
         let copy = match result {
             Ok(copy) => copy,
-            Err(error) => return self.fail(&name, &error),
+            Err(error) => return self.record_failure(&name, &error),
         };
         self.add(source, Snapshot { id: copy.id.clone(), tagged: copy.tagged, ..Snapshot::default() });
         self.saved.push(Saved { id: copy.id, kind: copy.kind, disk_bytes: tree.disk_bytes });
         if let Some(error) = &copy.failure {
-            return self.fail(&name, error);
+            return self.record_failure(&name, error);
         }
 
         info!("saved {name}: {}, {}", size::format(copy.bytes), copy.kind.word());
@@ -306,7 +306,7 @@ impl<'a> Run<'a> {
 
         let made = match made {
             Ok(made) => made,
-            Err(error) => return self.fail("the record of the run", &error),
+            Err(error) => return self.record_failure("the record of the run", &error),
         };
         info!("saved {path}: {}, {}", size::format(made.bytes), kind.word());
         self.state.serial = Some(record.serial);
@@ -320,13 +320,15 @@ impl<'a> Run<'a> {
     /// Stores this node's own id in the intent of its restore. Otherwise, after a rollback, version 0.3.0 would
     /// continue the backups under the predecessor's id.
     fn keep_id_for_a_rollback(&self) {
-        let restore = node_restore::FILE.intact(self.paths).filter(|intent| intent.name == self.settings.node);
-        if let Some(intent) = restore.filter(|intent| intent.series != self.writer.node_id) {
-            let intent = Intent { series: self.writer.node_id.clone(), ..intent };
-            if let Err(error) = node_restore::FILE.write(self.paths, &intent) {
-                let path = node_restore::FILE.path(self.paths);
-                warn!("unable to write {}: {}; trying again at the next backup", path.display(), reason(&error));
-            }
+        let Some(intent) = node_restore::FILE.intact(self.paths) else { return };
+        if intent.name != self.settings.node || intent.series == self.writer.node_id {
+            return;
+        }
+
+        let intent = Intent { series: self.writer.node_id.clone(), ..intent };
+        if let Err(error) = node_restore::FILE.write(self.paths, &intent) {
+            let path = node_restore::FILE.path(self.paths);
+            warn!("unable to write {}: {}; trying again at the next backup", path.display(), reason(&error));
         }
     }
 

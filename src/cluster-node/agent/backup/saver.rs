@@ -1,11 +1,10 @@
 //! Saves one source of the owner's files, from a snapshot of its disk if it is in use.
 
-use std::fs::File;
 use std::path::Path;
 
 use super::frozen::{self, Obstacle};
 use super::lock::Lock;
-use super::placement::OF_RESTORES;
+use super::placement::{self, OF_RESTORES};
 use super::restic::{Error, Gap, Request, Restic};
 use super::tree::Tree;
 use node::clock;
@@ -96,7 +95,7 @@ impl<'a> Saver<'a> {
 
     fn read_directly(&mut self, before: &Contents, is_busy: bool) -> Result<Attempt, Error> {
         // A write through mmap changes a timestamp only if its page is clean, so all pages are written back first.
-        let synced = File::open(self.path).and_then(|directory| Ok(nix::unistd::syncfs(&directory)?));
+        let synced = placement::sync(Path::new(self.path));
         let kind_if_unchanged = if synced.is_ok() { Kind::Complete } else { Kind::Live };
 
         // For the same reason, a parent of the kind `Live` may have old bytes of a file that looks unchanged. So a copy

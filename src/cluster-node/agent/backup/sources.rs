@@ -33,7 +33,10 @@ enum Origin {
 }
 
 pub(crate) fn all(paths: &Paths, config: &Config, backup: &Backup) -> Vec<Source> {
-    [settings(paths)].into_iter().chain(etcd(paths)).chain(files(paths, config, backup)).collect()
+    let mut all = vec![settings(paths)];
+    all.extend(etcd(paths));
+    all.extend(files(paths, config, backup));
+    all
 }
 
 pub(super) fn settings(paths: &Paths) -> Source {
@@ -47,10 +50,15 @@ pub(super) fn etcd(paths: &Paths) -> Option<Source> {
 
 /// The sources with the owner's files.
 pub(super) fn files(paths: &Paths, config: &Config, settings: &Backup) -> Vec<Source> {
-    let kept = Some(paths.resolve(Path::new(KEPT))).filter(|path| path.is_dir());
-    let named = settings.disks.iter().map(|point| paths.resolve(Path::new(point)));
-    let all =
-        backup::volumes(paths, config).into_iter().chain(kept).chain(named).chain(kept_disks(paths, config, settings));
+    let kept = paths.resolve(Path::new(KEPT));
+    let has_kept = kept.is_dir();
+
+    let mut all = backup::volumes(paths, config);
+    if has_kept {
+        all.push(kept);
+    }
+    all.extend(settings.disks.iter().map(|point| paths.resolve(Path::new(point))));
+    all.extend(kept_disks(paths, config, settings));
 
     let mut sources: Vec<Source> = Vec::new();
     for path in all {
@@ -77,30 +85,37 @@ fn kept_disks(paths: &Paths, config: &Config, settings: &Backup) -> Vec<PathBuf>
     let resolved = |path: &str| paths.resolve(Path::new(path));
     let kept = kept_directories(paths);
 
-    let further_disks = resolved(FURTHER_DISKS);
-    let covers = |directory: &Path, point: &Path| {
-        point == directory || (point.starts_with(directory) && directory != further_disks)
-    };
-    let is_kept = |point: &PathBuf| kept.iter().any(|directory| covers(directory.as_path(), point.as_path()));
-    let named = config.disks.keys().map(|point| resolved(point)).filter(is_kept);
-
     let table = mount_table::own();
-    let is_on_other_disk = |directory: &&PathBuf| {
-        mount_table::at(&table, directory).is_some()
-            && mount_table::device(directory) != mount_table::device(&resolved(KEPT))
-    };
-    let mounted = kept.iter().filter(is_on_other_disk).cloned();
+    let further_disks = resolved(FURTHER_DISKS);
+
+    let mut points = Vec::new();
+    for point in config.disks.keys().map(|point| resolved(point)) {
+        let is_below_kept = kept.iter().any(|directory| point.starts_with(directory) && *directory != further_disks);
+        if is_below_kept || kept.contains(&point) {
+            points.push(point);
+        }
+    }
+    for directory in kept {
+        let is_mount_point = mount_table::at(&table, &directory).is_some();
+        if is_mount_point && mount_table::device(&directory) != mount_table::device(&resolved(KEPT)) {
+            points.push(directory);
+        }
+    }
 
     // The directory of the volumes is left out, because each volume is a source of its own.
     let volumes = resolved(backup::volume_directory(config));
-    let has_destination =
-        |point: &Path| matches!(&settings.to, Destination::Directory(to) if resolved(to).starts_with(point));
-    named.chain(mounted).filter(|point| *point != volumes && !has_destination(point)).collect()
+    points.retain(|point| *point != volumes);
+    if let Destination::Directory(to) = &settings.to {
+        let destination = resolved(to);
+        points.retain(|point| !destination.starts_with(point));
+    }
+    points
 }
 
 /// The paths of the sources with the owner's files; `None` while the disk of the volumes is missing.
 fn source_paths(paths: &Paths, config: &Config, settings: &Backup) -> Option<Vec<String>> {
-    require_disk(paths, config, &paths.resolve(Path::new(backup::volume_directory(config)))).ok()?;
+    let volumes = paths.resolve(Path::new(backup::volume_directory(config)));
+    require_disk(paths, config, &volumes).ok()?;
     Some(files(paths, config, settings).iter().map(|source| source.path.to_string_lossy().into_owned()).collect())
 }
 

@@ -42,9 +42,10 @@ pub(crate) async fn run(paths: Paths) {
         }
         tokio::time::sleep(if is_restoring { RESTORE_INTERVAL } else { INTERVAL }).await;
 
-        let ended = running.take_if(|child| !is_still_running(child));
-        let has_failed = ended.is_some_and(|mut child| child.wait().is_ok_and(|status| status.code() == Some(1)));
-        if has_failed {
+        if let Some(mut ended) = running.take_if(|child| !is_still_running(child))
+            && let Ok(status) = ended.wait()
+            && status.code() == Some(1)
+        {
             tokio::time::sleep(if is_restoring { INTERVAL } else { FAILURE_PAUSE }).await;
         }
         if running.is_none() {
@@ -70,7 +71,8 @@ pub(crate) fn next_run(paths: &Paths, settings: &Settings, now: UnixTime) -> Opt
 
 /// The time to which a server puts off a run that is `due`, if it has just booted.
 fn after_k3s_start(due: UnixTime, now: UnixTime, uptime: Duration) -> Option<UnixTime> {
-    K3S_START_TIME.checked_sub(uptime).map(|rest| due.max(now + rest))
+    let time_left = K3S_START_TIME.checked_sub(uptime)?;
+    Some(due.max(now + time_left))
 }
 
 /// Whether a run is due, and the node is ready for it.
@@ -81,8 +83,10 @@ pub(crate) fn is_due(paths: &Paths, settings: &Settings) -> bool {
 }
 
 fn should_begin(host: &Host) -> bool {
-    let settings = host.config_or_warn().and_then(|config| Settings::for_writing(&host.paths, config).ok()?);
-    settings.is_some_and(|settings| is_due(&host.paths, &settings) || super::frozen::exists())
+    let Some(config) = host.config_or_warn() else { return false };
+    let Ok(Some(settings)) = Settings::for_writing(&host.paths, config) else { return false };
+    // The command also releases the disk snapshot that a killed backup has left.
+    is_due(&host.paths, &settings) || super::frozen::exists()
 }
 
 fn start_if_due(host: &Host) -> Option<Child> {
@@ -122,7 +126,8 @@ mod tests {
             after_k3s_start(due, now, Duration::from_secs(uptime)).map(UnixTime::secs)
         };
 
-        assert_eq!([put_off(5000, 100), put_off(1000, 100)], [Some(5500); 2]);
+        assert_eq!(put_off(5000, 100), Some(5500));
+        assert_eq!(put_off(1000, 100), Some(5500));
         assert_eq!(put_off(9000, 100), Some(9000));
         assert_eq!(put_off(1000, 601), None);
     }

@@ -71,7 +71,8 @@ impl Tree {
         let mut hasher = DefaultHasher::new();
         (entry.ino(), entry.ctime(), entry.ctime_nsec(), entry.size()).hash(&mut hasher);
         contents.digest = contents.digest.wrapping_add(hasher.finish());
-        contents.changed = contents.changed.max(UnixTime::from_secs(entry.ctime().try_into().unwrap_or(0)));
+        let ctime = UnixTime::from_secs(entry.ctime().try_into().unwrap_or(0));
+        contents.changed = contents.changed.max(ctime);
 
         if !entry.is_dir() {
             contents.files += 1;

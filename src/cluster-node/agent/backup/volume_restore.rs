@@ -93,23 +93,23 @@ pub(crate) fn volume(paths: &Paths, config: &Config, settings: Settings, request
         node_restore::FILE.write(paths, &intent).map_err(|error| reason(&error))?;
     }
 
-    let mut lines = vec![headline(request.source, &snapshot, &writer.node_id, &target)];
-    lines.extend(aside.map(|it| format!("the former files are in {}; remove them when all is well", it.display())));
-    lines.extend(advice(&snapshot, &target, is_in_its_place));
+    let mut report = vec![headline(request.source, &snapshot, &writer.node_id, &target)];
+    report.extend(aside.map(|it| format!("the former files are in {}; remove them when all is well", it.display())));
+    report.extend(advice(&snapshot, &target, is_in_its_place));
     if snapshot.kind != listed_kind {
-        lines.push(
+        report.push(
             "warning: 'restic repair' has cut files of it short; compare their sizes with the former ones".to_owned(),
         );
     }
-    lines.extend(warning(&snapshot, &line));
-    lines.extend(refusal.iter().chain(&notes).map(|note| format!("warning: {}", printable(note))));
+    report.extend(warning(&snapshot, &line));
+    report.extend(refusal.iter().chain(&notes).map(|note| format!("warning: {}", printable(note))));
     for stage in placement::stages(&target) {
-        lines.push(format!("an unfinished restore has left {}", stage.display()));
+        report.push(format!("an unfinished restore has left {}", stage.display()));
     }
     if download::is_nearly_full(&target) {
-        lines.push("warning: its disk is nearly full now, and Kubernetes may evict pods; make room".to_owned());
+        report.push("warning: its disk is nearly full now, and Kubernetes may evict pods; make room".to_owned());
     }
-    Ok(lines.join("\n") + "\n")
+    Ok(report.join("\n") + "\n")
 }
 
 /// Finds the snapshot to restore and its history, if `--at` names no snapshot.
@@ -173,9 +173,10 @@ fn present_directory(paths: &Paths, config: &Config, source: &str) -> base::Resu
 
 fn new_directory(paths: &Paths, config: &Config, snapshot: &Snapshot) -> PathBuf {
     let saved = Path::new(&snapshot.source);
-    match volume::claim(&snapshot.source).and(saved.file_name()) {
-        Some(name) => paths.resolve(Path::new(backup::volume_directory(config))).join(name),
-        None => paths.resolve(saved),
+    let is_claim = volume::claim(&snapshot.source).is_some();
+    match saved.file_name() {
+        Some(name) if is_claim => paths.resolve(Path::new(backup::volume_directory(config))).join(name),
+        _ => paths.resolve(saved),
     }
 }
 

@@ -61,9 +61,10 @@ fn show(paths: &Paths) -> Result<(), Failure> {
     }];
 
     lines.extend(status.findings().iter().map(|finding| format!("warning: {finding}")));
-    lines.extend(
-        status.open.iter().map(|(id, text)| format!("open: {id}: {}", text.split("; ").next().unwrap_or(text))),
-    );
+    for (id, text) in &status.open {
+        let without_remedy = text.split("; ").next().unwrap_or(text);
+        lines.push(format!("open: {id}: {without_remedy}"));
+    }
     lines.extend(status.muted.iter().map(|id| format!("muted: {id}")));
     print_text(&lines.iter().map(|line| printable(line) + "\n").collect::<String>())
 }

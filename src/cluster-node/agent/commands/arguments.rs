@@ -216,7 +216,8 @@ pub(super) enum Command {
     /// With NAME, this new node gets the name, the settings and the files of that node before k3s starts, and removes
     /// the lost node from the cluster. A machine reboots. No existing file is replaced. Until k3s starts, a second
     /// command replaces the first. With --volume, the present files are set aside, and no pod may use them meanwhile.
-    /// Both name the backups that they take, and later ones. If several nodes had the name, they list these, and --from chooses one.
+    /// Both name the backups that they take, and later ones. If several nodes had the name, they list these, and --from
+    /// chooses one.
     Restore(RestoreArgs),
     /// Print the mesh as metrics for Prometheus.
     ///
@@ -718,7 +719,8 @@ impl Request<'_> {
         let word = args.operands.first().map(|word| word.to_string_lossy()).unwrap_or_default();
         // Only the first of two operands can be a misspelt action: a single one may be the name of a file.
         if args.operands.len() == 2
-            && let Some(meant) = nearest(&word, ["apply", "statement"]).filter(|meant| **meant != *word)
+            && let Some(meant) = nearest(&word, ["apply", "statement"])
+            && *meant != *word
         {
             base::bail!("config has no {word:?} (did you mean {meant:?}?)");
         }

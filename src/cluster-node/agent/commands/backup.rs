@@ -24,8 +24,8 @@ use upkeep::backup::{date, volume};
 pub(super) fn command(host: &Host, action: Action, from: Option<&str>, json: bool) -> Result<(), Failure> {
     let paths = &host.paths;
     let config = host.config()?;
-    let failed =
-        |cause: base::Error| failure(if action == Action::List { "list the backups" } else { "back up" }, &cause);
+    let verb = if action == Action::List { "list the backups" } else { "back up" };
+    let failed = |cause: base::Error| failure(verb, &cause);
 
     match action {
         Action::List => {
@@ -81,7 +81,9 @@ fn snapshots(paths: &Paths, config: &Config, from: Option<&str>) -> base::Result
 
 fn listed(all: &[Snapshot]) -> String {
     let heading = ["TIME (UTC)", "ID", "KIND", "SIZE", "SOURCE", "NODE"].map(str::to_owned);
-    table(&Vec::from_iter([heading].into_iter().chain(all.iter().map(row))))
+    let mut rows = vec![heading];
+    rows.extend(all.iter().map(row));
+    table(&rows)
 }
 
 fn row(it: &Snapshot) -> [String; 6] {
@@ -99,7 +101,9 @@ fn status(paths: &Paths, config: &Config, json: bool) -> Result<(), Failure> {
         if json {
             return print_json(&json!({"version": 1, "repository": null, "findings": findings}));
         }
-        return print_rows([("repository", "none".to_owned())].into_iter().chain(warnings).collect());
+        let mut rows = vec![("repository", "none".to_owned())];
+        rows.extend(warnings);
+        return print_rows(rows);
     };
 
     let state = settings.state(paths);

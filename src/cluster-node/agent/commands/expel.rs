@@ -106,7 +106,7 @@ pub(super) fn expel(host: &Host, wanted: &str, force: bool, json: bool) -> Resul
 
     let census = census::read(paths).ok();
     let abbreviated = census.as_ref().and_then(|census| census.abbreviated(wanted));
-    let wanted = abbreviated.map_or(wanted, |host| host.id.as_str());
+    let wanted = abbreviated.map_or(wanted, |found| found.id.as_str());
 
     let members = members(paths).unwrap_or_default();
     if !force {
@@ -131,7 +131,7 @@ pub(super) fn expel(host: &Host, wanted: &str, force: bool, json: bool) -> Resul
     // Node under that name then belong to the current member.
     let is_name_reused = progress.nodes.iter().any(|node| node.name.eq_ignore_ascii_case(&name));
     let guests_to_review = progress.status.guests_to_review.clone();
-    let mut changed = key_change::follow(paths, progress).map_err(failed)?;
+    let mut changed = key_change::await_completion(paths, progress).map_err(failed)?;
     changed.strangers.retain(|stranger| *stranger != name);
 
     let member = if is_name_reused { None } else { members.iter().find(|member| member.name == name) };
@@ -201,7 +201,7 @@ pub(super) fn expel_left(host: &Host, dry_run: bool, force: bool, json: bool) ->
         info!("expelling {}", done.names);
         info!("{}", key_change::recipients_line(&progress));
         warn_of_backups(host);
-        let changed = key_change::follow(paths, progress.clone()).map_err(failed)?;
+        let changed = key_change::await_completion(paths, progress.clone()).map_err(failed)?;
         done.key = Some(changed.key);
         done.changed = Some(changed);
 
@@ -236,7 +236,10 @@ fn check_unneeded(paths: &Paths, members: &[Member], wanted: &str) -> base::Resu
     let Ok(servers) = Servers::find(paths, members) else { return Ok(()) };
     let is_wanted = |server: &&Server| server.name == wanted || server.id.as_str() == wanted;
     let living = || servers.all.iter().filter(|server| server.is_alive);
-    let Some(target) = living().find(is_wanted).filter(|server| !servers.is_own(server)) else { return Ok(()) };
+    let Some(target) = living().find(is_wanted) else { return Ok(()) };
+    if servers.is_own(target) {
+        return Ok(());
+    }
 
     let cause = if living().count() == 1 {
         "it is the only server of k3s that is up; to retire it, first start or add another server".to_owned()
@@ -299,16 +302,17 @@ impl ExpelResult {
 impl LeftResult {
     /// Lists the nodes that have left. If a remaining member has the same name, the node id is added.
     fn describe(&self, members: &[NodeProgress]) -> String {
-        let label = |(name, id): (&String, &NodeId)| {
+        let mut labels = Vec::new();
+        for (name, id) in self.left.iter().zip(&self.node_ids) {
             let is_name_reused =
                 members.iter().any(|node| node.name == *name && !self.node_ids.contains(&node.node_id));
             if is_name_reused {
-                format!("the former {name} (node id {id}; the present {name} stays)")
+                labels.push(format!("the former {name} (node id {id}; the present {name} stays)"));
             } else {
-                name.clone()
+                labels.push(name.clone());
             }
-        };
-        printable(&self.left.iter().zip(&self.node_ids).map(label).collect::<Vec<_>>().join(", "))
+        }
+        printable(&labels.join(", "))
     }
 
     /// The result for the user.

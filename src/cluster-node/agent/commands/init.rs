@@ -38,8 +38,10 @@ pub fn init(host: &Host) -> Result<(), Failure> {
 
     if host.platform() == Platform::Container {
         let path = paths.node_yaml();
-        node_restore::adopt(paths, |content| files::replace_bytes(&path, content, true, Location::Configuration))
-            .unwrap_or_else(|error| warn!("unable to write the restored settings to {}: {error}", path.display()));
+        let store = |content: &[u8]| files::replace_bytes(&path, content, true, Location::Configuration);
+        if let Err(error) = node_restore::adopt(paths, store) {
+            warn!("unable to write the restored settings to {}: {error}", path.display());
+        }
     }
 
     let (file, changes) = config_file::effective(paths, config_file::read(paths)?.unwrap_or_default())?;
@@ -135,12 +137,7 @@ fn store_configuration(paths: &Paths, config: &Config, changes: &[Change], is_pa
         return;
     }
 
-    let written = config.text().and_then(|text| {
-        let old = files::read_bytes(&path).ok().flatten().unwrap_or_default();
-        let content = config::comments::keep(&old, text.as_bytes());
-        files::replace_bytes(&path, &content, true, Location::Configuration).map_err(base::Error::new)
-    });
-    match written {
+    match write_node_yaml(&path, config) {
         Ok(()) if exists => {
             for Change { variable, key } in changes {
                 info!("{}: {key} is now what {variable} says", path.display());
@@ -153,15 +150,26 @@ fn store_configuration(paths: &Paths, config: &Config, changes: &[Change], is_pa
     }
 }
 
+/// Replaces node.yaml by `config`, and keeps its comments.
+fn write_node_yaml(path: &Path, config: &Config) -> base::Result<()> {
+    let text = config.text()?;
+    let old = files::read_bytes(path).ok().flatten().unwrap_or_default();
+    let content = config::comments::keep(&old, text.as_bytes());
+    files::replace_bytes(path, &content, true, Location::Configuration).map_err(base::Error::new)
+}
+
 /// Stores `virtual_ip` and the like in the form that older versions accept.
 fn move_virtual_ip(path: &Path) {
-    let content = files::read_bytes(path).ok().flatten();
-    let Some(moved) = content.and_then(|content| config::virtual_ip::stored_form(&content)) else { return };
+    let Ok(Some(content)) = files::read_bytes(path) else { return };
+    let Some(moved) = config::virtual_ip::stored_form(&content) else { return };
 
-    let tree = files::read_bytes(path).ok().flatten().and_then(|content| config::tree::parse(&content).ok());
-    let present =
-        config::virtual_ip::MOVED_KEYS.iter().filter(|key| tree.as_ref().is_some_and(|tree| tree.get(**key).is_some()));
-    let keys = present.copied().collect::<Vec<_>>().join(", ");
+    let mut present: Vec<&str> = Vec::new();
+    if let Ok(Some(content)) = files::read_bytes(path)
+        && let Ok(tree) = config::tree::parse(&content)
+    {
+        present.extend(config::virtual_ip::MOVED_KEYS.iter().copied().filter(|key| tree.get(*key).is_some()));
+    }
+    let keys = present.join(", ");
 
     match files::replace_bytes(path, &moved, true, Location::Configuration) {
         Ok(()) => {

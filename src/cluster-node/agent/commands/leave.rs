@@ -88,11 +88,11 @@ struct Left {
     left: bool,
 }
 
-/// The timeout for leaving. Uses at most three quarters of `span`, the stop timeout from PID 1 in microseconds: the
-/// rest is for the signal that follows.
-fn leave_timeout(span: Option<&str>) -> Duration {
-    let span = span.and_then(|text| text.parse().ok()).map(Duration::from_micros);
-    span.map_or(LEAVE_TIMEOUT, |span| LEAVE_TIMEOUT.min(span * 3 / 4))
+/// The timeout for leaving. Uses at most three quarters of the stop timeout from PID 1: the rest is for the signal that
+/// follows.
+fn leave_timeout(stop_timeout_micros: Option<&str>) -> Duration {
+    let Some(micros) = stop_timeout_micros.and_then(|text| text.parse().ok()) else { return LEAVE_TIMEOUT };
+    LEAVE_TIMEOUT.min(Duration::from_micros(micros) * 3 / 4)
 }
 
 #[cfg(test)]

@@ -169,7 +169,7 @@ impl<'a> Job<'a> {
                 } else {
                     info!("the removal of {name} is recorded, and goes on if this command ends");
                 }
-                follow(self.paths, ids, self.is_own)?;
+                await_departure(self.paths, ids, self.is_own)?;
                 Ok(lost_volumes)
             }
         }
@@ -185,7 +185,7 @@ impl<'a> Job<'a> {
             State::Removed => {
                 for id in &self.ids {
                     let (_, progress) = key_change::record(self.paths, &self.command(id, false))?;
-                    key_change::follow(self.paths, progress)?;
+                    key_change::await_completion(self.paths, progress)?;
                 }
                 Ok(())
             }
@@ -194,8 +194,10 @@ impl<'a> Job<'a> {
 
     /// Builds the result, for which it asks the agent what has changed since `before`.
     fn result(self, before: &Progress, lost_volumes: Vec<LocalVolume>) -> RemoveResult {
-        let reply = control::ask(self.paths, &Command::Progress).ok();
-        let reply = if self.goal == State::Removed { reply } else { None };
+        let reply = match control::ask(self.paths, &Command::Progress) {
+            Ok(reply) if self.goal == State::Removed => Some(reply),
+            _ => None,
+        };
         let after = if self.is_own { None } else { reply.as_ref().map(|reply| &reply.progress) };
         // If the cluster's key has not changed, the node was ephemeral, and was only forgotten.
         let is_forgotten = !self.is_expelled && after.is_some_and(|after| after.target == before.target);
@@ -263,15 +265,10 @@ fn submit(servers: &Servers<'_>, request: &Request, leaving: &[NodeId]) -> base:
 }
 
 /// Waits until `ids` have left, and logs each new state. `is_own`: whether this node is among them.
-fn follow(paths: &Paths, ids: &[NodeId], is_own: bool) -> base::Result<()> {
+fn await_departure(paths: &Paths, ids: &[NodeId], is_own: bool) -> base::Result<()> {
     let started = Instant::now();
     let mut logged = BTreeSet::new();
-    let mut log = |text: &str| {
-        if logged.insert(text.to_owned()) {
-            info!("{}", printable(text));
-        }
-    };
-    let stage_of = |one: &Departure| one.removal.as_ref().map(|removal| removal.stage);
+    let stage_of = |node: &Departure| node.removal.as_ref().map(|removal| removal.stage);
     let mut last_poll = Instant::now();
 
     loop {
@@ -285,14 +282,16 @@ fn follow(paths: &Paths, ids: &[NodeId], is_own: bool) -> base::Result<()> {
             return Ok(());
         }
 
-        let obstacle = match find_servers(paths).and_then(|servers| servers.ask(&Request::Progress(ids.to_vec()), ids))
-        {
+        let answer = find_servers(paths).and_then(|servers| servers.ask(&Request::Progress(ids.to_vec()), ids));
+        let obstacle = match answer {
             Ok(Answer::Progress(all)) => {
-                all.iter().filter_map(|one| one.removal.as_ref()?.drain.as_deref()).for_each(&mut log);
-                if all.iter().any(|one| !one.is_gone && matches!(stage_of(one), None | Some(Stage::Cancelled))) {
+                for drain in all.iter().filter_map(|node| node.removal.as_ref()?.drain.as_deref()) {
+                    log_once(&mut logged, drain);
+                }
+                if all.iter().any(|node| !node.is_gone && matches!(stage_of(node), None | Some(Stage::Cancelled))) {
                     bail!("the removal was cancelled");
                 }
-                if all.iter().all(|one| matches!(stage_of(one), None | Some(Stage::Done))) {
+                if all.iter().all(|node| matches!(stage_of(node), None | Some(Stage::Done))) {
                     return Ok(());
                 }
                 all.iter().find_map(Departure::obstacle)
@@ -306,8 +305,14 @@ fn follow(paths: &Paths, ids: &[NodeId], is_own: bool) -> base::Result<()> {
             bail!("it is recorded, and goes on by itself, but waits for {wait}");
         }
         if let Some(wait) = obstacle {
-            log(&format!("waiting for {wait}"));
+            log_once(&mut logged, &format!("waiting for {wait}"));
         }
+    }
+}
+
+fn log_once(logged: &mut BTreeSet<String>, text: &str) {
+    if logged.insert(text.to_owned()) {
+        info!("{}", printable(text));
     }
 }
 

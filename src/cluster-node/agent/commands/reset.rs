@@ -15,7 +15,14 @@ pub fn reset(host: &Host, rejoin: bool, yes: bool, force: bool) -> Result<(), Fa
                     'apt purge clusteros-node' and delete /var/lib/rancher and /etc/rancher";
         return Err(Failure::failed(text));
     }
-    let options = [rejoin.then_some("--rejoin"), yes.then_some("--yes"), force.then_some("--force")];
-    let error = Command::new("/usr/bin/applianced").arg("reset").args(options.into_iter().flatten()).exec();
+
+    let mut command = Command::new("/usr/bin/applianced");
+    command.arg("reset");
+    for (option, is_given) in [("--rejoin", rejoin), ("--yes", yes), ("--force", force)] {
+        if is_given {
+            command.arg(option);
+        }
+    }
+    let error = command.exec();
     Err(Failure::internal(format!("unable to execute /usr/bin/applianced: {error}; nothing was changed")))
 }

@@ -10,7 +10,9 @@ use node::{Failure, Host, print_text};
 pub(super) fn command(host: &Host, args: &RestoreArgs) -> Result<(), Failure> {
     let paths = &host.paths;
     let Some(name) = args.name.as_ref().or(args.volume.as_ref()) else {
-        return print_text(&cancel::cancel(host).map_err(|cause| failure("cancel a restore", &cause))?);
+        // Only `--cancel` goes without a name and without `--volume`.
+        let report = cancel::cancel(host).map_err(|cause| failure("cancel a restore", &cause))?;
+        return print_text(&report);
     };
     let failed = |cause: base::Error| failure(&format!("restore {name}"), &cause);
     let config = host.config()?;
@@ -23,5 +25,5 @@ pub(super) fn command(host: &Host, args: &RestoreArgs) -> Result<(), Failure> {
         return print_text(&volume_restore::volume(paths, config, settings, &request).map_err(failed)?);
     }
     let request = RestoreRequest { name, from, is_new_cluster: args.new_cluster, at, is_confirmed: args.yes };
-    restore_request::place(paths, config, settings, &request).map_err(failed)
+    restore_request::submit(paths, config, settings, &request).map_err(failed)
 }

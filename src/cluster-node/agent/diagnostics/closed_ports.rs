@@ -20,7 +20,7 @@ const MIN_FAILURES: u32 = 6;
 const MAX_FAILURES: u32 = 150;
 
 /// If `problem` says that gossip was unable to connect to a member, starts testing that member's port.
-pub(super) fn follow(problem: &Problem, reasons: &watch::Sender<Reasons>) {
+pub(super) fn start_test(problem: &Problem, reasons: &watch::Sender<Reasons>) {
     let Problem::NoTcp(name, address) = problem else { return };
     let port = Port { name: name.to_string(), address: *address };
     reasons.send_if_modified(|Reasons { ports, .. }| {
@@ -64,13 +64,20 @@ pub(crate) fn advice(reasons: &Reasons, document: &Document, members: &[Member])
     let direct = document.peers.iter().filter(|peer| peer.connected && !is_detoured(peer));
     let living: Vec<&String> =
         direct.filter(|peer| peer.status == Status::Alive.word()).map(|peer| &peer.name).collect();
-    // A member that has moved accepts no connection at its former address.
-    let is_current = |Port { name, address }: &Port| {
-        let is_there = |member: &Member| member.addr.to_canonical() == address.ip().to_canonical();
-        living.contains(&name) && members.iter().any(|member| member.name == *name && is_there(member))
-    };
-    let closed = reasons.ports.iter().filter(|(port, is_closed)| **is_closed && is_current(port));
-    closed.map(|(port, _)| closed_port(port)).collect()
+
+    let mut advice = Vec::new();
+    for (port, is_closed) in &reasons.ports {
+        if *is_closed && living.contains(&&port.name) && is_at_present_address(port, members) {
+            advice.push(closed_port(port));
+        }
+    }
+    advice
+}
+
+/// Whether the member still has the address of this port. One that has moved accepts no connection at its former one.
+fn is_at_present_address(port: &Port, members: &[Member]) -> bool {
+    let host = port.address.ip().to_canonical();
+    members.iter().any(|member| member.name == port.name && member.addr.to_canonical() == host)
 }
 
 fn closed_port(Port { name, address }: &Port) -> Reason {

@@ -42,8 +42,8 @@ impl Declarations {
         self.count >= MIN_DECLARATIONS
     }
 
-    /// Whether one failing link at the other end explains the series: this node has lost all its `peers` too, last at
-    /// `alone_at`, and its tunnels lead to one host or one NAT router.
+    /// Whether the fault may be a link at the peers' end, and not this node's. That needs two things: all direct
+    /// tunnels lead to one host or one NAT router, and this node has recently lost all its `peers` too, at `alone_at`.
     pub(crate) fn may_be_remote(self, alone_at: Option<Time>, peers: &[Peer]) -> bool {
         let direct = peers.iter().filter(|peer| peer.status == Status::Alive.word() && peer.via.is_none());
         let hosts: BTreeSet<_> = direct.filter_map(|peer| Some(peer.endpoint?.ip())).collect();
@@ -112,9 +112,9 @@ mod tests {
         let declarations = Declarations { count: 3, last: Time::from_secs(360) };
         let mut peers = vec![crate::sample_report::document().peers.remove(0); 2];
 
-        let verdicts = [Some(Time::from_secs(350)), Some(Time::from_secs(200)), None]
-            .map(|alone_at| declarations.may_be_remote(alone_at, &peers));
-        assert_eq!(verdicts, [true, false, false]);
+        assert!(declarations.may_be_remote(Some(Time::from_secs(350)), &peers));
+        assert!(!declarations.may_be_remote(Some(Time::from_secs(200)), &peers));
+        assert!(!declarations.may_be_remote(None, &peers));
 
         peers[1].endpoint = Some(([203, 0, 113, 2], 51820).into());
         assert!(!declarations.may_be_remote(Some(Time::from_secs(350)), &peers));

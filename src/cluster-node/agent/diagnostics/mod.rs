@@ -34,12 +34,15 @@ pub async fn follow(own: Own, id: NodeId, reasons: watch::Sender<Reasons>) {
             while let Ok(problems) = subscription.receive().await {
                 for problem in problems {
                     reasons.send_if_modified(|reasons| reasons.add(&problem, clock::uptime()));
-                    closed_ports::follow(&problem, &reasons);
+                    closed_ports::start_test(&problem, &reasons);
                     if let Problem::OtherTags(tags) = &problem
                         && let Some(reason) = namesake.check(&own.name, tags, clock::unix_time())
-                        && reasons.send_if_modified(|reasons| reasons.insert(reason.clone(), clock::uptime()))
                     {
-                        log::warn!("{}", reason.text);
+                        let is_new =
+                            reasons.send_if_modified(|reasons| reasons.insert(reason.clone(), clock::uptime()));
+                        if is_new {
+                            log::warn!("{}", reason.text);
+                        }
                     }
                 }
             }

@@ -28,11 +28,15 @@ impl Namesake {
     pub(super) fn check(&mut self, name: &str, tags: &Tags, now: UnixTime) -> Option<Reason> {
         let tags = tags.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect();
         let Record { node_id, generation, .. } = Record::decode_signed(name, &tags).ok()?;
+        if !self.is_running(node_id.clone(), UnixTime::from_secs(generation), now) {
+            return None;
+        }
+
         let text = format!(
             "another machine (node id {node_id}) has the same name as this one, and the same address in its network: \
              change NODE_NAME on one of the two"
         );
-        self.is_running(node_id, UnixTime::from_secs(generation), now).then(|| Reason::new(ReasonKind::Name, text))
+        Some(Reason::new(ReasonKind::Name, text))
     }
 
     /// Whether the identity `node`, whose record was `signed` at that time, belongs to a running machine. It may
@@ -44,10 +48,13 @@ impl Namesake {
         }
 
         // Another identity than the last one starts the timer again.
-        self.seen.take_if(|(seen, _)| *seen != node);
-        let (_, first_seen_at) = self.seen.get_or_insert((node, now));
+        let first_seen_at = match &self.seen {
+            Some((seen, at)) if *seen == node => *at,
+            _ => now,
+        };
+        self.seen = Some((node, first_seen_at));
 
-        let has_lasted = now >= *first_seen_at + REPLACE_TIMEOUT;
+        let has_lasted = now >= first_seen_at + REPLACE_TIMEOUT;
         let is_signed_since_start = self.started < signed && signed <= now;
         has_lasted || is_signed_since_start
     }

@@ -21,20 +21,24 @@ pub(crate) fn correct(reasons: &mut Vec<Reason>, document: &Document, members: &
     // The peers without a handshake, where exactly one of the two ends has a private address.
     let across_nat: Vec<_> = never_connected.filter(|peer| has_private_address(&peer.name) != is_own_private).collect();
 
-    let text = across_nat
-        .iter()
-        .filter(|peer| peer.since.is_some_and(is_overdue))
-        .find_map(|peer| Some(tunnel_advice(&peer.name, peer.endpoint?, is_own_private, port)));
-
     // Where NAT is involved, gossip's advice about UDP is replaced.
     if !across_nat.is_empty() || document.own.public_address.is_some() {
         reasons.retain(|reason| reason.kind != ReasonKind::Udp);
     }
 
     // Gossip's reasons about a peer behind NAT, at another address or behind a relay are dropped too.
-    let detoured = || document.peers.iter().filter(|peer| peer.nat || peer.other_address || peer.via.is_some());
-    reasons.retain(|reason| !detoured().any(|peer| reason.member.as_ref() == Some(&peer.name)));
-    reasons.extend(text.map(|text| Reason::new(ReasonKind::Udp, text)));
+    for peer in document.peers.iter().filter(|peer| peer.nat || peer.other_address || peer.via.is_some()) {
+        reasons.retain(|reason| reason.member.as_ref() != Some(&peer.name));
+    }
+
+    for peer in across_nat {
+        if peer.since.is_some_and(is_overdue)
+            && let Some(endpoint) = peer.endpoint
+        {
+            reasons.push(Reason::new(ReasonKind::Udp, tunnel_advice(&peer.name, endpoint, is_own_private, port)));
+            break;
+        }
+    }
 
     // The advice about UDP is also dropped if the silence has another cause: a missing interface, a second node with
     // this name, or a member that is off.

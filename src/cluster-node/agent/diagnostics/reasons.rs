@@ -78,9 +78,14 @@ impl Reasons {
             Problem::DeclaredFailed => self.declarations.add(now),
             Problem::UdpRestored(member) => {
                 let member = Some(member.to_string());
-                self.reported.extract_if(.., |reason, _| reason.member == member).count() > 0
+                let count_before = self.reported.len();
+                self.reported.retain(|reason, _| reason.member != member);
+                self.reported.len() < count_before
             }
-            _ => explain(problem).is_some_and(|reason| self.insert(reason, now)),
+            _ => {
+                let Some(reason) = explain(problem) else { return false };
+                self.insert(reason, now)
+            }
         }
     }
 
@@ -95,11 +100,14 @@ impl Reasons {
 
     /// The reasons that are valid at `now`, sorted. Failed joins are included only while this node is `alone`.
     pub fn current(&self, alone: bool, now: Time) -> Vec<Reason> {
-        let is_current = |(reason, reported_at): &(&Reason, &Time)| {
+        let mut current = Vec::new();
+        for (reason, reported_at) in &self.reported {
             let is_failed_join = matches!(reason.kind, ReasonKind::Rejected | ReasonKind::Unanswered);
-            now.since(**reported_at) < REASON_LIFETIME && (alone || !is_failed_join)
-        };
-        self.reported.iter().filter(is_current).map(|(reason, _)| reason.clone()).collect()
+            if now.since(*reported_at) < REASON_LIFETIME && (alone || !is_failed_join) {
+                current.push(reason.clone());
+            }
+        }
+        current
     }
 }
 
@@ -209,7 +217,8 @@ mod tests {
         assert!(reasons.add(&unknown_key(3), Time::from_secs(1000)));
         assert!(!reasons.add(&unknown_key(3), Time::from_secs(1060)));
         assert!(reasons.add(&failed_join(Cause::TimedOut), Time::from_secs(1060)));
-        assert_eq!([true, false].map(|alone| reasons.current(alone, Time::from_secs(1060)).len()), [2, 1]);
+        assert_eq!(reasons.current(true, Time::from_secs(1060)).len(), 2);
+        assert_eq!(reasons.current(false, Time::from_secs(1060)).len(), 1);
         assert_eq!(reasons.current(true, Time::from_secs(1060) + REASON_LIFETIME), []);
 
         for host in 0..100 {

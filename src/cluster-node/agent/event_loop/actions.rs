@@ -43,7 +43,7 @@ impl Agent<'_> {
     }
 
     /// Performs actions until the reconciler has none.
-    pub(super) async fn drain(&mut self) -> ControlFlow<End> {
+    pub(super) async fn perform_actions(&mut self) -> ControlFlow<End> {
         self.host = node::Host::new(self.paths);
         while let Some(action) = self.reconciler.next() {
             self.perform(action).await?;
@@ -140,7 +140,7 @@ impl Agent<'_> {
     }
 
     /// Subscribes to changes of the WireGuard interface. On failure the loop only polls the interface.
-    pub(super) fn listen(&mut self) {
+    pub(super) fn watch_interface(&mut self) {
         self.changes = Changes::with_addresses_and_routes(self.interface)
             .inspect_err(|error| {
                 warn!("unable to watch {}: {error}; polling every minute instead", self.interface);
@@ -156,13 +156,13 @@ impl Agent<'_> {
             _ => None,
         };
         let lans = underlay::stable_lan_addresses();
+        let advertises_name = config.discovery.advertised_name().is_some();
         Host {
             addresses: underlay::own(),
             routed: members.and_then(|members| host_address::routed(config, *subnet, members)),
             better: members.and_then(|members| host_address::better(config, *subnet, &self.node.name, members, &lans)),
             lans,
-            // The advertised address, but only if it is configured as a name.
-            named: config.discovery.advertised_name().and(config.discovery.advertised_address()),
+            named: if advertises_name { config.discovery.advertised_address() } else { None },
             has_etcd: k3s::must_keep_address(self.paths, self.node),
         }
     }
@@ -218,18 +218,22 @@ impl Agent<'_> {
 
     /// Passes the result of an action on the device to the reconciler. An error closes the device.
     fn handle_device(&mut self, result: Result<Event, wg::Error>) {
-        let event = result.unwrap_or_else(|error| {
-            let interface = self.interface;
-            let absent = matches!(error, wg::Error::Absent(_));
-            if absent {
-                let text = format!("waiting for {interface}: there is no WireGuard link of that name yet");
-                self.log_once(Level::Info, text);
-            } else {
-                self.log_once(Level::Warn, format!("unable to change the peers of {interface}: {error}; trying again"));
-            }
-            Event::DeviceFailed(self.link.release(absent))
-        });
-        self.handle(event);
+        let error = match result {
+            Ok(event) => return self.handle(event),
+            Err(error) => error,
+        };
+
+        let interface = self.interface;
+        let absent = matches!(error, wg::Error::Absent(_));
+        if absent {
+            let text = format!("waiting for {interface}: there is no WireGuard link of that name yet");
+            self.log_once(Level::Info, text);
+        } else {
+            self.log_once(Level::Warn, format!("unable to change the peers of {interface}: {error}; trying again"));
+        }
+
+        let failure = self.link.release(absent);
+        self.handle(Event::DeviceFailed(failure));
     }
 }
 

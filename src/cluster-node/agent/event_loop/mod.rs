@@ -75,7 +75,8 @@ fn lock_out_others(paths: &Paths) -> Result<Option<File>, Failure> {
 fn replace_former_interface(paths: &Paths, node: &Node) {
     let Ok(Some(Document { own: last, .. })) = Document::read(paths) else { return };
     let is_former = wg::down_former(&Settings::of(node), &last.interface, &last.node_id);
-    if (is_former || (last.address, last.ula) != (node.address, node.ula()))
+    let has_other_address = last.address != node.address || last.ula != node.ula();
+    if (is_former || has_other_address)
         && let Err(cause) = supervisor::restart("wg0")
     {
         warn!("unable to replace {}: {cause}; run 'initctl restart wg0'", last.interface);
@@ -135,7 +136,7 @@ async fn run(paths: &Paths, node: &mut Node, setup: Setup) -> std::io::Result<En
     tokio::spawn(diagnostics::follow(agent.own(), agent.node.identity.node_id().clone(), agent.reasons.clone()));
 
     agent.handle(Event::Sightings(stored::LAST_SEEN.intact(paths).unwrap_or_default()));
-    agent.listen();
+    agent.watch_interface();
     let is_under_systemd = paths.supervisor() == Supervisor::Systemd;
     let ready_deadline = Instant::now() + SYSTEMD_READY_TIMEOUT;
     let mut most_members = 0;
@@ -144,7 +145,7 @@ async fn run(paths: &Paths, node: &mut Node, setup: Setup) -> std::io::Result<En
         tokio::select! {
             _ = terminate.recv() => break,
             _ = interrupt.recv() => break,
-            flow = agent.drain() => if let ControlFlow::Break(end) = flow {
+            flow = agent.perform_actions() => if let ControlFlow::Break(end) = flow {
                 return Ok(end);
             },
         }
@@ -168,7 +169,7 @@ async fn run(paths: &Paths, node: &mut Node, setup: Setup) -> std::io::Result<En
             _ = &mut follower => return Err(std::io::Error::other("the task that follows gossip ended")),
             subscribed = Changes::next_or_pending(&mut agent.changes) => {
                 if !subscribed {
-                    agent.listen();
+                    agent.watch_interface();
                 }
                 Event::LinkChanged
             }
@@ -185,7 +186,7 @@ async fn run(paths: &Paths, node: &mut Node, setup: Setup) -> std::io::Result<En
                 Event::LinkChanged
             }
             () = sleep_until(ready_deadline), if is_under_systemd && !agent.outputs.ready => {
-                agent.release_supervisor();
+                agent.report_ready_anyway();
                 Event::Wake
             }
             () = sleep(time_left) => Event::Wake,

@@ -34,7 +34,7 @@ impl Agent<'_> {
             self.outputs.hosts_are_current = false;
         }
         self.update_hosts(!device_failed);
-        self.follow_original();
+        self.update_copy_timer();
 
         let Some(mut draft) = self.draft_report() else {
             self.mark_former_report();
@@ -91,7 +91,7 @@ impl Agent<'_> {
     }
 
     /// Starts or clears the timer after which another member with this node's identity counts as a second computer.
-    fn follow_original(&mut self) {
+    fn update_copy_timer(&mut self) {
         if self.reconciler.roster().original().is_some() {
             self.outputs.copy_proven_at.get_or_insert(clock::uptime() + FORMER_NAME_LIFETIME);
         } else {
@@ -109,7 +109,7 @@ impl Agent<'_> {
     }
 
     /// Reports readiness although gossip or the interface is missing.
-    pub(super) fn release_supervisor(&mut self) {
+    pub(super) fn report_ready_anyway(&mut self) {
         self.outputs.ready = true;
         notify::ready(&self.outputs.status);
     }

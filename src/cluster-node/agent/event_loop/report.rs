@@ -193,8 +193,11 @@ impl Agent<'_> {
         if cause.is_none() && declarations.may_be_remote(lost_all_at, &document.peers) {
             return Some(Finding::from_message(Severity::Warning, Kind::Mesh, "gossip", isolation::LOSING_EACH_OTHER));
         }
-        let explained = |reason: &Reason| format!("{}: {}", isolation::DECLARED_FAILED, reason.text);
-        Some(Finding::from_message(Severity::Error, Kind::Mesh, "gossip", cause.map_or(effect, explained)))
+        let message = match cause {
+            Some(reason) => format!("{}: {}", isolation::DECLARED_FAILED, reason.text),
+            None => effect,
+        };
+        Some(Finding::from_message(Severity::Error, Kind::Mesh, "gossip", message))
     }
 
     fn shared_address(&self) -> Option<SharedAddress> {
@@ -221,7 +224,8 @@ impl Agent<'_> {
     /// The error if this node's disk is a copy of another's.
     fn copied_disk(&self) -> Option<Finding> {
         let Original { name, addr } = self.reconciler.roster().original()?;
-        if self.outputs.copy_proven_at.is_none_or(|at| clock::uptime() < at) {
+        let is_proven = self.outputs.copy_proven_at.is_some_and(|at| clock::uptime() >= at);
+        if !is_proven {
             let text = format!("gossip still shows {name} with this node's identity");
             let remedy = "if this node had that name, this ends within a minute";
             return Some(Finding::error(Kind::Mesh, "former-name", text, remedy).waiting());

@@ -55,7 +55,10 @@ pub(super) async fn serve(paths: Paths, own: Own, mailbox: Mailbox) {
     loop {
         tokio::select! {
             accepted = listener.accept() => match accepted {
-                Ok((stream, _)) => drop(tokio::spawn(timeout(REQUEST_TIMEOUT, answer(stream, own.clone(), mailbox.clone())))),
+                Ok((stream, _)) => {
+                    let answering = answer(stream, own.clone(), mailbox.clone());
+                    tokio::spawn(timeout(REQUEST_TIMEOUT, answering));
+                }
                 Err(_) => sleep(RECONNECT_DELAY).await,
             },
             () = mailbox.closed() => return,
@@ -74,7 +77,8 @@ fn bind(path: &Path) -> io::Result<UnixListener> {
 
 async fn answer(mut stream: UnixStream, own: Own, mailbox: Mailbox) -> io::Result<()> {
     // Between the bind and the chmod, the socket has the mode of the umask. So the client's user is checked, too.
-    if ![0, geteuid().as_raw()].contains(&stream.peer_cred()?.uid()) {
+    let client = stream.peer_cred()?.uid();
+    if client != 0 && client != geteuid().as_raw() {
         return Ok(());
     }
 

@@ -27,18 +27,25 @@ pub(crate) type Handler = Box<dyn FnMut(&[u8]) -> Option<Vec<u8>> + Send>;
 /// Sends a request, and waits for the response.
 pub(crate) async fn send(address: SocketAddr, request: &[u8]) -> Result<Vec<u8>, NoResponse> {
     let connected = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await;
-    let mut stream = connected.ok().and_then(Result::ok).ok_or(NoResponse::Unreachable)?;
-    let exchange = async {
-        stream.write_all(&direct(request)).await.ok()?;
-        let mut bytes = Vec::new();
-        while stream.read_buf(&mut bytes).await.ok()? > 0 {
-            if let Some(response) = direct_payload(&bytes).ok()? {
-                return Some(response.to_vec());
-            }
+    let Ok(Ok(stream)) = connected else { return Err(NoResponse::Unreachable) };
+
+    match timeout(RESPONSE_TIMEOUT, exchange(stream, request)).await {
+        Ok(Some(response)) => Ok(response),
+        _ => Err(NoResponse::NoAgent),
+    }
+}
+
+/// Writes the request, and reads until the response is complete; `None` if it is invalid, or the connection ends.
+async fn exchange(mut stream: TcpStream, request: &[u8]) -> Option<Vec<u8>> {
+    stream.write_all(&direct(request)).await.ok()?;
+
+    let mut bytes = Vec::new();
+    while stream.read_buf(&mut bytes).await.ok()? > 0 {
+        if let Some(response) = direct_payload(&bytes).ok()? {
+            return Some(response.to_vec());
         }
-        None
-    };
-    timeout(RESPONSE_TIMEOUT, exchange).await.ok().flatten().ok_or(NoResponse::NoAgent)
+    }
+    None
 }
 
 /// The addresses of a target to join. `port` is that of a target without one.

@@ -1,11 +1,11 @@
-//! Recovers what a version without the membership's signed statements has left of its key changes on this node.
+//! Older versions changed the cluster's key without signed statements. This adds such a change to the membership.
 
 use cluster::membership::{Secret, Stored};
 use node::state::{local_node, membership_file, serf_config};
 use node::{Failure, Node, Paths};
 
-/// Adds two keys to `stored`: the key from before such changes, and the key that resulted from them. `primary` is the
-/// keyring's primary key.
+/// If an older version has changed the key, adds the cluster's first key and the resulting key to `stored`. `primary`
+/// is the keyring's primary key.
 pub(super) fn recall(paths: &Paths, node: &Node, primary: &Secret, stored: &mut Stored) -> Result<(), Failure> {
     if node.legacy_key.is_empty() {
         return Ok(());
@@ -18,13 +18,16 @@ pub(super) fn recall(paths: &Paths, node: &Node, primary: &Secret, stored: &mut 
         stored.recall_legacy_key(primary, fingerprint);
     }
 
-    // A configured key that is no longer in the keyring is taken for the cluster's first key, with two exceptions.
-    // `init` may have yet to apply it: the keyring then has another source. Or it may be a key of the node's previous
-    // cluster.
-    if !node.keyring.fingerprints().contains(&fingerprint)
-        && local_node::keyring_source(paths) == Some(fingerprint.to_string())
-        && !membership_file::read(&paths.previous_membership())?.is_some_and(|previous| previous.has_had(&configured))
-    {
+    // The configured key was the cluster's first key if the keyring was made from it, and no longer has it. If the
+    // keyring was made from another key, `init` has yet to apply the configured one.
+    let is_in_keyring = node.keyring.fingerprints().contains(&fingerprint);
+    if is_in_keyring || local_node::keyring_source(paths) != Some(fingerprint.to_string()) {
+        return Ok(());
+    }
+
+    let previous = membership_file::read(&paths.previous_membership())?;
+    let is_of_previous_cluster = previous.is_some_and(|previous| previous.has_had(&configured));
+    if !is_of_previous_cluster {
         stored.recall_first_key(&configured);
     }
     Ok(())

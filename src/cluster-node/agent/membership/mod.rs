@@ -35,9 +35,10 @@ pub(super) fn setup(paths: &Paths, node: &Node) -> Result<Setup, Failure> {
     let mut stored = match loaded.or_else(|| lost_state(paths, &primary)) {
         Some(stored) => stored,
         // A new state depends on the previous membership, so that file must be readable here.
-        None => match previous.as_ref().map_err(Failure::clone)? {
-            Some(previous) => Stored::arriving(primary.clone(), &previous.ledger()),
-            None => Stored::new(primary.clone()),
+        None => match &previous {
+            Ok(Some(previous)) => Stored::arriving(primary.clone(), &previous.ledger()),
+            Ok(None) => Stored::new(primary.clone()),
+            Err(failure) => return Err(failure.clone()),
         },
     };
 
@@ -123,9 +124,10 @@ impl Performer {
 
     /// Fetches the identities that the older node `name` refuses.
     pub(super) fn fetch_expelled(&self, name: String) {
-        self.spawn(
-            move |own| async move { Some(Event::Listed(name.clone(), legacy_queries::list(&own, &name).await?)) },
-        );
+        self.spawn(move |own| async move {
+            let expelled = legacy_queries::list(&own, &name).await?;
+            Some(Event::Listed(name, expelled))
+        });
     }
 
     /// Resolves `target`. The state machine then asks that host whether this node's key is superseded.
@@ -218,5 +220,6 @@ async fn set_key(own: &Own, step: KeyUse, key: &Secret, keyring: &std::path::Pat
 
 async fn broadcast(own: &Own, step: KeyStep, key: &Secret) -> base::Result<()> {
     let asked = async { Client::connect(&own.rpc, &own.password).await?.keys(Some(step), &key.text()).await };
-    key_answer::all_done(&asked.await.map_err(base::Error::new)?).map(drop)
+    let answer = asked.await.map_err(base::Error::new)?;
+    key_answer::all_done(&answer).map(drop)
 }

@@ -35,6 +35,17 @@ pub(crate) struct Server {
 }
 
 impl Server {
+    fn own(node: &Node) -> Server {
+        Server {
+            name: node.name.clone(),
+            id: node.identity.node_id().clone(),
+            address: node.address,
+            is_alive: true,
+            key: node.identity.wireguard_key(),
+            sockets: Vec::new(),
+        }
+    }
+
     fn of(peer: Peer, members: &[Member], node: &Node) -> Option<Server> {
         if !peer.verified {
             return None;
@@ -94,23 +105,16 @@ impl<'a> Servers<'a> {
     /// Finds the servers. The `members` of gossip supply their ports.
     pub(crate) fn find(paths: &'a Paths, members: &[Member]) -> base::Result<Servers<'a>> {
         let node = Node::load(paths)?;
-        let own = k3s::removal::Server::find(&node::Host::new(paths)).map(|_| Server {
-            name: node.name.clone(),
-            id: node.identity.node_id().clone(),
-            address: node.address,
-            is_alive: true,
-            key: node.identity.wireguard_key(),
-            sockets: Vec::new(),
-        });
+        let is_server = k3s::removal::Server::find(&node::Host::new(paths)).is_some();
 
         let peers = current::read(paths)?.peers;
         let others = peers.into_iter().filter(|peer| peer.k3s.as_deref() == Some(Role::Server.word()));
         let mut all: Vec<Server> = others.filter_map(|peer| Server::of(peer, members, &node)).collect();
-        if let Some(own) = own {
+        if is_server {
             // This node is asked first if its k3s is up, and otherwise last: a k3s that is still joining lets each
             // request time out.
-            let is_up = supervisor::is_active("k3s");
-            all.insert(if is_up { 0 } else { all.len() }, own);
+            let position = if supervisor::is_active("k3s") { 0 } else { all.len() };
+            all.insert(position, Server::own(&node));
         }
 
         Ok(Servers { paths, node, all })

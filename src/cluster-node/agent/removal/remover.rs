@@ -12,7 +12,7 @@ use base::text::printable;
 use cluster::membership::Command;
 use k3s::removal::Server;
 use k3s_policy::removal::messages::Request;
-use k3s_policy::removal::record::{Removal, Stage};
+use k3s_policy::removal::record::{Record, Removal, Stage};
 use k3s_policy::removal::{Activity, View};
 use mesh::NodeId;
 use node::files::watch::FileWatch;
@@ -82,32 +82,12 @@ impl Remover {
 
         // The health check reports an API that does not answer.
         let Ok(record) = server.record() else { return Pace::Waiting };
-        let has_open_removal = record.open().next().is_some();
         if record.version.is_none() && !paths.expelled().exists() {
             publish(paths, "");
             return Pace::Idle;
         }
 
-        let result = server.observe(record, || census::read(paths)).and_then(|seen| {
-            let activity = Some(seen.view.activity());
-            if activity != self.activity {
-                self.activity = activity;
-                self.changed = Instant::now();
-            }
-            let removals = seen.view.record.open().filter(|removal| removal.stage != Stage::Cancelled);
-            let warnings = removals.map(|removal| warning(&seen.view, removal)).chain(held_orphans(&seen.view));
-            publish(paths, &warnings.collect::<String>());
-
-            let has_work = has_open_removal || seen.view.deletions().next().is_some();
-            let is_stalled = self.changed.elapsed() >= STALL_TIMEOUT;
-            match seen.view.next(is_stalled) {
-                Some(step) => server
-                    .perform(&seen, step, |id| hand_over(paths, id), |id| expel(paths, id))
-                    .map(|()| Pace::Working),
-                None => Ok(if has_work { Pace::Waiting } else { Pace::Idle }),
-            }
-        });
-
+        let result = self.advance(paths, &server, record);
         let cause = result.as_ref().err().map(|cause| printable(&cause.to_string()));
         if cause != self.logged
             && let Some(cause) = &cause
@@ -116,6 +96,30 @@ impl Remover {
         }
         self.logged = cause;
         result.unwrap_or(Pace::Waiting)
+    }
+
+    /// Observes the cluster, publishes the warnings, and performs the next step if one is due.
+    fn advance(&mut self, paths: &Paths, server: &Server<'_>, record: Record) -> base::Result<Pace> {
+        let has_open_removal = record.open().next().is_some();
+        let seen = server.observe(record, || census::read(paths))?;
+        let activity = Some(seen.view.activity());
+        if activity != self.activity {
+            self.activity = activity;
+            self.changed = Instant::now();
+        }
+
+        let removals = seen.view.record.open().filter(|removal| removal.stage != Stage::Cancelled);
+        let mut warnings: String = removals.map(|removal| warning(&seen.view, removal)).collect();
+        warnings.extend(held_orphans(&seen.view));
+        publish(paths, &warnings);
+
+        let has_work = has_open_removal || seen.view.deletions().next().is_some();
+        let is_stalled = self.changed.elapsed() >= STALL_TIMEOUT;
+        let Some(step) = seen.view.next(is_stalled) else {
+            return Ok(if has_work { Pace::Waiting } else { Pace::Idle });
+        };
+        server.perform(&seen, step, |id| hand_over(paths, id), |id| expel(paths, id))?;
+        Ok(Pace::Working)
     }
 }
 

@@ -82,7 +82,10 @@ impl Responder {
             let paths = self.paths.clone();
             let result = Arc::new(OnceLock::new());
             self.jobs.insert(nonce, Job { at, result: Arc::clone(&result) });
-            spawn_blocking(move || drop(result.set(answer(&paths, &body).map_err(String::from))));
+            spawn_blocking(move || {
+                let answered = answer(&paths, &body).map_err(String::from);
+                drop(result.set(answered));
+            });
         }
         None
     }

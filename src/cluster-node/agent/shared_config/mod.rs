@@ -63,7 +63,14 @@ impl Task {
         let port = node.config.discovery.bind_port;
 
         let follower = if is_machine {
-            Some(tokio::spawn(follow(paths.clone(), node.name.clone(), Arc::clone(&identity), port, sender, received)))
+            Some(tokio::spawn(run_follower(
+                paths.clone(),
+                node.name.clone(),
+                Arc::clone(&identity),
+                port,
+                sender,
+                received,
+            )))
         } else {
             None
         };
@@ -107,7 +114,11 @@ struct Stepped {
 
 impl Stepped {
     fn take(mut driver: FollowerDriver, paths: &Paths, name: &str) -> Stepped {
-        let step = driver.step(paths, name).inspect_err(|failure| driver.fail(paths, failure));
+        let step = driver.step(paths, name);
+        if let Err(failure) = &step {
+            driver.fail(paths, failure);
+        }
+
         let asks_peers = matches!(step, Ok(Some(Step::Poll(_) | Step::Fetch(_))));
         let members = if asks_peers { gossip_client::members(paths).unwrap_or_default() } else { Vec::new() };
         Stepped { driver, step, members }
@@ -118,7 +129,19 @@ impl Stepped {
     }
 }
 
-async fn follow(
+/// Sends `request` to the peer `id`. Returns that id with the response, so that several requests can run at once.
+async fn ask_peer(
+    id: String,
+    route: Option<Route>,
+    own: Arc<Identity>,
+    request: Request,
+) -> (String, Option<Response>) {
+    let Some(route) = route else { return (id, None) };
+    let response = route.ask(&own, request).await;
+    (id, response)
+}
+
+async fn run_follower(
     paths: Paths,
     name: String,
     identity: Arc<Identity>,
@@ -158,14 +181,7 @@ async fn follow(
 
         let ask = |id: String, request| {
             let route = driver.peers.get(&id).and_then(|peer| Route::to(peer, &members, port));
-            let identity = Arc::clone(&identity);
-            async move {
-                let response = match route {
-                    Some(route) => route.ask(&identity, request).await,
-                    None => None,
-                };
-                (id, response)
-            }
+            ask_peer(id, route, Arc::clone(&identity), request)
         };
         match step.unwrap_or(Step::Wait(Time::MAX)) {
             Step::Poll(peers) => {

@@ -11,16 +11,23 @@ use health::{Depth, Survey, disks};
 use node::machine::image;
 use node::{Host, Paths, clock};
 
+/// The index of the start time among the fields of `/proc/PID/stat` that follow the name.
+const START_TIME_FIELD: usize = 19;
+
 /// A summary, and whether it is the last one of its collection.
-pub(crate) type Stage = (bool, Summary);
+pub(crate) struct Stage {
+    pub is_final: bool,
+    pub summary: Summary,
+}
 
 /// Collects in a thread, and sends each stage. A gossip, a disk or a k3s that hangs delays only the stages after it.
 pub(crate) fn collect(paths: &Paths, stages: &UnboundedSender<Stage>) {
     let paths = paths.clone();
     let sender = stages.clone();
-    if let Err(error) = thread::Builder::new().spawn(move || run(&paths, |stage| drop(sender.send(stage)))) {
+    let send = move |stage: Stage| drop(sender.send(stage));
+    if let Err(error) = thread::Builder::new().spawn(move || run(&paths, send)) {
         let problem = Some(format!("unable to start its health check: {error}"));
-        drop(stages.send((true, Summary { problem, ..Summary::default() })));
+        drop(stages.send(Stage { is_final: true, summary: Summary { problem, ..Summary::default() } }));
     }
 }
 
@@ -35,7 +42,7 @@ fn run(paths: &Paths, send: impl Fn(Stage)) {
         memory: memory(),
         ..Summary::default()
     };
-    send((false, summary.clone()));
+    send(Stage { is_final: false, summary: summary.clone() });
 
     let disk = disks::file_system(paths, STATE_DIRECTORY, true);
     summary.disk = disk.map(|disk| Usage { used_bytes: disk.used_bytes, total_bytes: disk.total_bytes });
@@ -43,15 +50,18 @@ fn run(paths: &Paths, send: impl Fn(Stage)) {
     let host = &Host::new(paths);
     summary.config = Some(crate::shared_config::summary::own(host));
     // An error is ignored here, because the survey below reports it as a finding.
-    let config = host.config().ok();
-    summary.k3s = config.and_then(|config| k3s::k3s_binary::version_report(paths, config));
-    summary.kubernetes = config.and_then(|config| k3s::kubernetes_node(paths, config)).map(|_| Kubernetes::Unknown);
-    send((false, summary.clone()));
+    if let Ok(config) = host.config() {
+        summary.k3s = k3s::k3s_binary::version_report(paths, config);
+        if k3s::kubernetes_node(paths, config).is_some() {
+            summary.kubernetes = Some(Kubernetes::Unknown);
+        }
+    }
+    send(Stage { is_final: false, summary: summary.clone() });
 
     let survey = Survey::in_stages(host, Depth::Overview, |survey, is_decided| {
-        send((false, with_survey(&summary, survey, is_decided)));
+        send(Stage { is_final: false, summary: with_survey(&summary, survey, is_decided) });
     });
-    send((true, with_survey(&summary, &survey, true)));
+    send(Stage { is_final: true, summary: with_survey(&summary, &survey, true) });
 }
 
 /// `summary` with the findings of `survey`. The result has a verdict on the health only if `is_decided`.
@@ -71,10 +81,13 @@ fn read(path: &str) -> String {
 /// Seconds since PID 1 started, which in a container is later than the boot.
 fn uptime() -> u64 {
     let stat = read("/proc/1/stat");
-    // The start time is field 22. The name in field 2 may contain spaces, so the count begins after it: field 3 has
-    // the index 0.
-    let ticks = stat.rsplit_once(") ").and_then(|(_, rest)| rest.split(' ').nth(19)?.parse::<u64>().ok());
-    let hertz = sysconf(SysconfVar::CLK_TCK).ok().flatten().and_then(|hertz| u64::try_from(hertz).ok());
+    // The name may contain spaces, so the fields are counted from its end.
+    let (_, after_name) = stat.rsplit_once(") ").unwrap_or_default();
+    let ticks = after_name.split(' ').nth(START_TIME_FIELD).and_then(|field| field.parse::<u64>().ok());
+    let hertz = match sysconf(SysconfVar::CLK_TCK) {
+        Ok(Some(hertz)) => u64::try_from(hertz).ok(),
+        _ => None,
+    };
 
     let started_secs = match (ticks, hertz) {
         (Some(ticks), Some(hertz)) => ticks.checked_div(hertz).unwrap_or(0),

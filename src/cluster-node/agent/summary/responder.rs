@@ -73,7 +73,7 @@ async fn respond(paths: Paths, socket: UdpSocket, own: Ipv4Addr, subnet: Subnet,
                 }
                 BTreeMap::from([(from, nonce)])
             }
-            Some((is_final, summary)) = stages.recv() => if is_final {
+            Some(Stage { is_final, summary }) = stages.recv() => if is_final {
                 finished = Some((Instant::now(), summary));
                 running = None;
                 std::mem::take(&mut waiting)
@@ -85,9 +85,12 @@ async fn respond(paths: Paths, socket: UdpSocket, own: Ipv4Addr, subnet: Subnet,
         };
 
         // The best answer is a running collection that has its verdict, then a recent finished one, then any stage.
-        let recent = finished.as_ref().filter(|(at, _)| at.elapsed() < MAX_AGE).map(|(_, summary)| summary);
-        let decided = running.as_ref().filter(|stage| stage.healthy.is_some());
-        let Some(summary) = decided.or(recent).or(running.as_ref()) else { continue };
+        let summary = match (&running, &finished) {
+            (Some(stage), _) if stage.healthy.is_some() => stage,
+            (_, Some((at, summary))) if at.elapsed() < MAX_AGE => summary,
+            (Some(stage), _) => stage,
+            (None, _) => continue,
+        };
         let is_final = running.is_none();
         for (to, nonce) in receivers {
             drop(socket.try_send_to(&summary::reply(nonce, is_final, summary), to));

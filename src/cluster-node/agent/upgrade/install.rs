@@ -111,10 +111,12 @@ pub(crate) fn call(
         Step::Install => "install",
     };
 
-    let result = run_applianced(paths, step, upgrade, progress).unwrap_or_else(|error| {
-        Err(format!("unable to run applianced: {}; nothing was changed", reason(&error)).into())
-    });
-    result.map_err(|cause| refused(&upgrade.source.name, cause))
+    let name = &upgrade.source.name;
+    match run_applianced(paths, step, upgrade, progress) {
+        Ok(Ok(())) => Ok(()),
+        Ok(Err(refusal)) => Err(refused(name, refusal)),
+        Err(error) => Err(refused(name, format!("unable to run applianced: {}; nothing was changed", reason(&error)))),
+    }
 }
 
 /// Runs `applianced upgrade STEP`. The outer error is a failure to run it, and the inner error is its refusal.
@@ -127,12 +129,14 @@ fn run_applianced(
     let mut child =
         applianced(paths, &["upgrade", step]).stdin(upgrade.file.try_clone()?).stdout(Stdio::piped()).spawn()?;
     let mut result = None;
-    for line in child.stdout.take().into_iter().flat_map(|out| BufReader::new(out).lines().map_while(Result::ok)) {
-        match serde_json::from_str(&line) {
-            Ok(Message::Progress(transfer)) => progress(transfer),
-            Ok(Message::Done) => result = Some(Ok(())),
-            Ok(Message::Refused(cause)) => result = Some(Err(cause.into())),
-            Err(_) => {}
+    if let Some(stdout) = child.stdout.take() {
+        for line in BufReader::new(stdout).lines().map_while(Result::ok) {
+            match serde_json::from_str(&line) {
+                Ok(Message::Progress(transfer)) => progress(transfer),
+                Ok(Message::Done) => result = Some(Ok(())),
+                Ok(Message::Refused(cause)) => result = Some(Err(cause.into())),
+                Err(_) => {}
+            }
         }
     }
 

@@ -8,6 +8,7 @@ use node::machine::soak_state;
 use node::machine::upgrade_state::{ledger, lost_ledger, scheduler};
 use node::{Host, Paths, clock};
 use upkeep::upgrade::channel_settings;
+use upkeep::upgrade::ledger::Ledger;
 use upkeep::upgrade::scheduler::Settings;
 use upkeep::upgrade::soak::Standing;
 
@@ -23,12 +24,31 @@ pub(crate) fn lines(host: &Host, findings: &[Finding]) -> Vec<String> {
     let paths = &host.paths;
     // An error of the configuration is ignored here, because it is among the `findings`.
     let config = host.config().ok();
-    // This continues a sentence about pods that have not yet run with the image.
-    let advice = || format!("; no rollout goes on until they do, or you delete {}", paths.trial().display());
-    let unproven_line = unproven(paths).map(|baseline| lack_of_proof(baseline) + &advice());
+
+    let mut lines = Vec::new();
+    if let Some(baseline) = unproven(paths) {
+        // The advice continues a sentence about pods that have not yet run with the image.
+        let advice = format!("; no rollout goes on until they do, or you delete {}", paths.trial().display());
+        lines.push(lack_of_proof(baseline) + &advice);
+    }
 
     let ledger = ledger(paths).ledger;
-    let soak = soak_state::standing(host).and_then(|standing| match standing {
+    let soak = soak_line(host, &ledger);
+    lines.extend(late_rollback(paths));
+    lines.extend(soak);
+
+    let Some(settings) = settings(paths, config) else { return lines };
+    let channel_line = match lost_ledger(paths) {
+        Some(_) => format!("{}: this machine has lost the list of blocked releases, and begins none", settings.channel),
+        None => scheduler(paths, removed::names).line(clock::unix_time(), &settings, &ledger),
+    };
+    lines.insert(0, channel_line);
+    lines.extend(findings.iter().filter(|finding| finding.kind == Kind::Upgrade).map(Finding::to_string));
+    lines
+}
+
+fn soak_line(host: &Host, ledger: &Ledger) -> Option<String> {
+    match soak_state::standing(host)? {
         Standing::Suspended(version) | Standing::Retry(version) if ledger.bars(&version) => None,
         Standing::Soaking(left) => {
             Some(format!("this image soaks for {} more min", left.as_secs().div_ceil(60).max(1)))
@@ -38,16 +58,7 @@ pub(crate) fn lines(host: &Host, findings: &[Finding]) -> Vec<String> {
         }
         Standing::Retry(version) => Some(format!("{version} gets another try here, if the channel still has it")),
         Standing::Failed => None,
-    });
-    let of_machine = unproven_line.into_iter().chain(late_rollback(paths)).chain(soak);
-
-    let Some(settings) = settings(paths, config) else { return of_machine.collect() };
-    let line = match lost_ledger(paths) {
-        Some(_) => format!("{}: this machine has lost the list of blocked releases, and begins none", settings.channel),
-        None => scheduler(paths, removed::names).line(clock::unix_time(), &settings, &ledger),
-    };
-    let of_channel = findings.iter().filter(|finding| finding.kind == Kind::Upgrade).map(Finding::to_string);
-    [line].into_iter().chain(of_machine).chain(of_channel).collect()
+    }
 }
 
 /// The line about a rollback during the soak. The status line `system` shows only a rollback after failed trial boots.

@@ -61,9 +61,10 @@ impl Peers<'_> {
         }
 
         match member.status {
-            Status::Alive => self
-                .ask(&member.name, RemoteAction::Report)
-                .map_or(MemberState::Silent, |it| MemberState::Report(Box::new(it))),
+            Status::Alive => match self.ask(&member.name, RemoteAction::Report) {
+                Some(report) => MemberState::Report(Box::new(report)),
+                None => MemberState::Silent,
+            },
             status => MemberState::Away(status.word()),
         }
     }
@@ -111,7 +112,15 @@ impl Peers<'_> {
 
     /// Like [`Peers::share`] for every living node, of which this one is the first. Returns the answers by name.
     pub fn share_with_all(&self, ledger: &Ledger) -> BTreeMap<String, Report> {
-        let names = [self.own.name.clone()].into_iter().chain(self.living().unwrap_or_default());
-        names.filter_map(|name| Some((name.clone(), self.share(&name, ledger)?))).collect()
+        let mut names = vec![self.own.name.clone()];
+        names.extend(self.living().unwrap_or_default());
+
+        let mut answers = BTreeMap::new();
+        for name in names {
+            if let Some(answer) = self.share(&name, ledger) {
+                answers.insert(name, answer);
+            }
+        }
+        answers
     }
 }

@@ -66,7 +66,11 @@ fn remove_mark(paths: &Paths) {
 
 /// Uncordons this node, if a rollout has drained it and has not rebooted it.
 pub(super) fn undo_drain(paths: &Paths, config: &Config) {
-    let Some(_mark) = File::open(paths.rollout_drain()).ok().filter(lock::take_now) else { return };
+    let Ok(mark) = File::open(paths.rollout_drain()) else { return };
+    if !lock::take_now(&mark) {
+        return;
+    }
+
     // The owner drains a node by stopping the unit k3s-node. Such a node stays cordoned.
     let uncordoned = if supervisor::is_inactive("k3s-node") { Ok(()) } else { k3s::uncordon(paths, config) };
     match uncordoned {

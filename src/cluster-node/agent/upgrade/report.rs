@@ -141,9 +141,14 @@ fn unreachable_members(survey: &Survey) -> Vec<String> {
 /// As many of the names as fit into a response, and at least one.
 fn first_names(names: Vec<String>) -> Vec<String> {
     let mut bytes = 0;
-    let fits = |name: &String| {
+    let mut fitting = Vec::new();
+    for name in names {
+        let name = truncated(&name, MAX_CAUSE_CHARS / 2);
         bytes += name.len() + JSON_BYTES_PER_NAME;
-        bytes <= MAX_CAUSE_CHARS
-    };
-    names.into_iter().map(|name| truncated(&name, MAX_CAUSE_CHARS / 2)).take_while(fits).collect()
+        if bytes > MAX_CAUSE_CHARS {
+            break;
+        }
+        fitting.push(name);
+    }
+    fitting
 }

@@ -55,27 +55,18 @@ impl Source {
             .zip(url_variables())
             .map(|(operand, variable)| Source::restored(operand, &variable))
             .collect();
-        let source_with_secret = |argument: &OsStr| {
-            sources.iter().find(|source| source.whole == argument && source.url().is_some_and(|url| url != source.name))
-        };
-        if operands.iter().any(|operand| source_with_secret(operand).is_some())
-            && let Ok(program) = env::current_exe()
-        {
-            let redact = |argument: OsString| match source_with_secret(&argument) {
-                Some(source) => OsString::from(&source.name),
-                None => argument,
-            };
-            let urls = url_variables().zip(sources.iter().map(|source| &source.whole));
-            // If the exec fails, the command goes on with the secrets in its arguments.
-            drop(Command::new(program).args(env::args_os().skip(1).map(redact)).envs(urls).exec());
+        if operands.iter().any(|operand| with_secret(&sources, operand).is_some()) {
+            exec_with_hidden_urls(&sources);
         }
         sources
     }
 
     /// The source of `operand`. If that is a redacted URL, `variable` has the whole one.
     fn restored(operand: &OsStr, variable: &str) -> Source {
-        let hidden = env::var_os(variable).map(Source::new).filter(|source| *source.name == *operand);
-        hidden.unwrap_or_else(|| Source::new(operand.to_owned()))
+        match env::var_os(variable).map(Source::new) {
+            Some(hidden) if *hidden.name == *operand => hidden,
+            _ => Source::new(operand.to_owned()),
+        }
     }
 
     /// The URL with its secrets; `None` for a path.
@@ -99,6 +90,29 @@ impl Source {
         upgrade.manifest()?;
         Ok(upgrade)
     }
+}
+
+/// The source that `argument` names, if that is a URL with a secret.
+fn with_secret<'a>(sources: &'a [Source], argument: &OsStr) -> Option<&'a Source> {
+    sources.iter().find(|source| source.whole == argument && source.url().is_some_and(|url| url != source.name))
+}
+
+/// Executes this command again, with redacted URLs in its arguments and the whole ones in its environment.
+fn exec_with_hidden_urls(sources: &[Source]) {
+    let Ok(program) = env::current_exe() else { return };
+    let mut command = Command::new(program);
+    for argument in env::args_os().skip(1) {
+        match with_secret(sources, &argument) {
+            Some(source) => command.arg(&source.name),
+            None => command.arg(&argument),
+        };
+    }
+    for (variable, source) in url_variables().zip(sources) {
+        command.env(variable, &source.whole);
+    }
+
+    // If the exec fails, the command goes on with the secrets in its arguments.
+    drop(command.exec());
 }
 
 impl UpgradeFile {

@@ -76,8 +76,10 @@ impl Task {
         discard_orphan(paths);
         self.end_needless_soak(host);
         self.gather_evidence(paths);
-        // Forgets the channel's command unless it is still running.
-        self.command.take_if(|child| !matches!(child.try_wait(), Ok(None)));
+        let is_command_running = self.command.as_mut().is_some_and(|child| matches!(child.try_wait(), Ok(None)));
+        if !is_command_running {
+            self.command = None;
+        }
 
         // The steps above take seconds, in which the owner may have set or removed the channel.
         let host = &Host::new(paths);
@@ -138,13 +140,13 @@ impl Task {
         let begin = || (Observer::new(paths, expectation.probe_image.clone()), Judge::until(Time::MAX));
         let (observer, judge) = self.evidence.get_or_insert_with(begin);
         let verdict = expectation.assess(observer.observe().as_ref());
-        let changed = match verdict {
-            _ if verdict.proves(judge, clock::uptime()) => {
-                info!("the pods of this node run with {}", baseline.version);
-                Baseline { kubernetes: None, ..baseline.clone() }
-            }
-            Verdict::Broken(problem) => Baseline { wrong: Some(problem), ..baseline.clone() },
-            Verdict::Working | Verdict::Unknown => return,
+        let changed = if verdict.proves(judge, clock::uptime()) {
+            info!("the pods of this node run with {}", baseline.version);
+            Baseline { kubernetes: None, ..baseline.clone() }
+        } else if let Verdict::Broken(problem) = verdict {
+            Baseline { wrong: Some(problem), ..baseline.clone() }
+        } else {
+            return;
         };
 
         // An install may have replaced the baseline meanwhile.
@@ -158,10 +160,11 @@ impl Task {
 /// a power cut would.
 fn discard_orphan(paths: &Paths) {
     let Some((_, Some(UpgradeStatus::Pending(pending)))) = running_image(paths) else { return };
-    let record = soak_state::FILE.intact(paths).filter(|record| record.soak.version.to_string() == pending);
+    let Some(record) = soak_state::FILE.intact(paths) else { return };
     let has_ended = |pid: u32| !Path::new(&format!("/proc/{pid}")).exists();
+    let is_orphan = record.soak.version.to_string() == pending && record.installer.is_some_and(has_ended);
 
-    if record.and_then(|record| record.installer).is_some_and(has_ended) && !supervisor::is_shutdown() {
+    if is_orphan && !supervisor::is_shutdown() {
         info!("removing {pending}, because its rollout was interrupted");
         discard(paths, &pending);
     }

@@ -110,9 +110,9 @@ impl<'a> Restic<'a> {
             drop(fs::remove_dir_all(&temporary));
         }
         for directory in [restic.home(), temporary] {
-            files::create_parent(&directory, files::Location::Run)
-                .and_then(|()| DirBuilder::new().recursive(true).mode(0o700).create(&directory))
-                .map_err(|error| format!("{}: {}", directory.display(), reason(&error)))?;
+            let unwritable = |error: std::io::Error| format!("{}: {}", directory.display(), reason(&error));
+            files::create_parent(&directory, files::Location::Run).map_err(unwritable)?;
+            DirBuilder::new().recursive(true).mode(0o700).create(&directory).map_err(unwritable)?;
         }
 
         let key = restic.home().join("ssh-key");
@@ -192,7 +192,10 @@ impl<'a> Restic<'a> {
 
         let mut options = Vec::from_iter(tags.map(|tag| format!("--tag={tag}")));
         options.push(format!("--host={}", self.settings.node));
-        options.push(request.parent.map_or_else(|| "--force".to_owned(), |parent| format!("--parent={}", parent.id)));
+        match request.parent {
+            Some(parent) => options.push(format!("--parent={}", parent.id)),
+            None => options.push("--force".to_owned()),
+        }
         options.extend(request.excluded.iter().map(|name| format!("--exclude={}/{name}", request.path)));
 
         let mut arguments = vec!["backup", "--retry-lock=1m", "--one-file-system", "--no-scan"];
@@ -229,7 +232,8 @@ impl<'a> Restic<'a> {
     /// Removes snapshots, and returns whether they are gone. An append-only server refuses the removal, which restic
     /// 0.18.0 reports only on stderr.
     pub(super) fn forget(&self, snapshots: &[&Snapshot]) -> Result<bool, Error> {
-        let arguments = Vec::from_iter(["forget"].into_iter().chain(ids(snapshots)));
+        let mut arguments = vec!["forget"];
+        arguments.extend(ids(snapshots));
         let ending = self.locking(&arguments, &mut drop)?;
         match ending.result {
             Ok(()) => Ok(ending.errors.lines == 0),
@@ -304,8 +308,12 @@ fn dropbearkey(arguments: &[&str], key: &Path) -> Option<String> {
     let mut command = Command::new("dropbearkey");
     command.args(arguments).args([OsStr::new("-f"), key.as_os_str()]);
 
-    let output = run::output(&mut command, "", Instant::now() + OPEN_TIMEOUT)
-        .inspect_err(|error| warn!("unable to run dropbearkey: {}", reason(error)))
-        .ok()??;
-    output.status.success().then_some(output.out)
+    match run::output(&mut command, "", Instant::now() + OPEN_TIMEOUT) {
+        Ok(Some(output)) if output.status.success() => Some(output.out),
+        Ok(_) => None,
+        Err(error) => {
+            warn!("unable to run dropbearkey: {}", reason(&error));
+            None
+        }
+    }
 }

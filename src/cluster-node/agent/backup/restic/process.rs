@@ -138,25 +138,27 @@ impl Restic<'_> {
         timeout: Timeout,
         output: &mut dyn FnMut(String),
     ) -> Result<Ending, Error> {
-        let followed = self.follow(&lines_of(&mut child), timeout, output);
-        if followed.is_err() {
+        let outcome = self.read_lines(&lines_of(&mut child), timeout, output);
+        if outcome.is_err() {
             drop(child.kill());
         }
         let status = child.wait().map_err(|error| Error::Failed(format!("restic: {}", reason(&error))))?;
 
-        if matches!(followed, Err(Error::Cache)) {
+        if matches!(outcome, Err(Error::Cache)) {
             self.has_cache_failed.store(true, Ordering::Relaxed);
             // The next commands run with --no-cache, so they do not read what stays.
             drop(fs::remove_dir_all(self.cache()));
         }
-        let errors = followed?;
+        let errors = outcome?;
         Ok(Ending { result: errors.result(status.code()), errors })
     }
 
     /// Runs a command that takes no lock, and returns its output.
     pub(super) fn read(&self, arguments: &[&str], timeout: Timeout) -> Result<(String, Errors), Error> {
         let mut text = String::new();
-        let ending = match self.finish(self.start(arguments)?, timeout, &mut |line| text.extend([&line, "\n"])) {
+        let child = self.start(arguments)?;
+        let ending = match self.finish(child, timeout, &mut |line| text.extend([&line, "\n"])) {
+            // `finish` has turned the cache off, so this repeats the command only once.
             Err(Error::Cache) => return self.read(arguments, timeout),
             ending => ending?,
         };
@@ -169,7 +171,7 @@ impl Restic<'_> {
     }
 
     /// Reads the lines until their end, or until it is clear that restic would only repeat its errors.
-    fn follow(
+    fn read_lines(
         &self,
         lines: &Receiver<Line>,
         timeout: Timeout,
@@ -231,8 +233,11 @@ impl Restic<'_> {
         let repository = backup.to.repository(&self.settings.node);
         text = text.replace(&repository, &self.settings.shown_repository());
 
-        let secrets = backup.env.values().map(String::as_str).chain([self.password]).chain(backup.to.password());
-        for secret in secrets.filter(|it| it.len() >= MIN_HIDDEN_BYTES) {
+        let mut secrets = Vec::from_iter(backup.env.values().map(String::as_str));
+        secrets.push(self.password);
+        secrets.extend(backup.to.password());
+        secrets.retain(|secret| secret.len() >= MIN_HIDDEN_BYTES);
+        for secret in secrets {
             text = text.replace(secret, "(not shown)");
         }
         let line = text.trim_start_matches("Fatal: ").lines().next().unwrap_or_default();

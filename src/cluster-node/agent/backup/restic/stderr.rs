@@ -148,7 +148,9 @@ impl Errors {
     /// Records a line of stderr. `shown` is its text without the secrets.
     pub(super) fn add(&mut self, complaint: &Complaint, shown: String) {
         self.lines += 1;
-        self.ignored_snapshots += usize::from(complaint.text.starts_with(IGNORED_SNAPSHOT));
+        if complaint.text.starts_with(IGNORED_SNAPSHOT) {
+            self.ignored_snapshots += 1;
+        }
         if complaint.has(BROKEN_CONNECTION) && !complaint.has(RETRY) {
             self.disconnection.get_or_insert_with(|| shown.clone());
         }
@@ -166,7 +168,9 @@ impl Errors {
                 let is_read_again = complaint.has(DAMAGED_PARENT);
                 let is_missed = complaint.has(MISSED_FILE) && !is_read_again;
                 self.files += 1;
-                self.harmless_files += usize::from(is_read_again || is_missed);
+                if is_read_again || is_missed {
+                    self.harmless_files += 1;
+                }
                 self.has_missed_files |= is_missed;
             }
             None => {}
@@ -180,9 +184,13 @@ impl Errors {
 
     /// Whether restic keeps retrying on an SFTP session that has ended.
     pub(super) fn is_stuck(&mut self, complaint: &Complaint) -> bool {
-        complaint.has(LOST_SFTP_SESSION)
-            && complaint.has(RETRY)
-            && self.session_lost.get_or_insert_with(Instant::now).elapsed() > LOST_SESSION_TIMEOUT
+        let retries_on_lost_session = complaint.has(LOST_SFTP_SESSION) && complaint.has(RETRY);
+        if !retries_on_lost_session {
+            return false;
+        }
+
+        let lost_at = self.session_lost.get_or_insert_with(Instant::now);
+        lost_at.elapsed() > LOST_SESSION_TIMEOUT
     }
 
     /// Whether all errors about single files were harmless: the files were deleted, or were read again.

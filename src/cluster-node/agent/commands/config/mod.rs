@@ -118,16 +118,24 @@ fn print_value(paths: &Paths, query: Query, source: Option<&OsStr>) -> Result<()
 
     let lines: Vec<String> = match query {
         Query::Name => {
-            let variable = if source.is_none() { std::env::var("NODE_NAME").ok() } else { None };
-            let name = variable.and_then(|name| value::name(name.trim()).ok());
-            name.or_else(|| file.config.discovery.node_name.clone()).into_iter().collect()
+            // NODE_NAME overrides only this node's own file.
+            if source.is_none()
+                && let Ok(variable) = std::env::var("NODE_NAME")
+                && let Ok(name) = value::name(variable.trim())
+            {
+                vec![name]
+            } else {
+                Vec::from_iter(file.config.discovery.node_name.clone())
+            }
         }
         Query::K3s => vec![file.config.is_k3s_enabled().to_string()],
         Query::SshKeys => file.login.keys.clone(),
         Query::PasswordHash => file.login.password_hash.iter().map(|hash| hash.to_string()).collect(),
     };
 
-    lines.iter().try_for_each(|line| print_text(&format!("{line}\n")))?;
+    for line in &lines {
+        print_text(&format!("{line}\n"))?;
+    }
     match source {
         Some(source) => require_good(source, &file),
         None if file.mistakes.is_empty() => Ok(()),

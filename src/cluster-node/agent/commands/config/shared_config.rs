@@ -162,6 +162,13 @@ fn obstacle(paths: &Paths, draft: &Draft, state: &State) -> Option<String> {
     }
 }
 
+fn require_no_obstacle(paths: &Paths, name: &str, draft: &Draft, state: &State) -> Result<(), Failure> {
+    match obstacle(paths, draft, state) {
+        Some(cause) => Err(unusable(name, cause)),
+        None => Ok(()),
+    }
+}
+
 fn apply(paths: &Paths, name: &str, content: &[u8], timeout: Duration, is_forced: bool) -> Result<(), Failure> {
     let (content, appended) = split_signature(content);
     // The terminal and the SSH agent may block, so neither is used under the lock, which the rollback of a trial needs.
@@ -171,11 +178,7 @@ fn apply(paths: &Paths, name: &str, content: &[u8], timeout: Duration, is_forced
     if !is_forced && let Some(lockout) = Lockout::by_shared(&draft.file, &history, &state) {
         return Err(unusable(name, format!("{}, or insist with --force", lockout.advice())));
     }
-    let require_no_obstacle = |state: &State| match obstacle(paths, &draft, state) {
-        Some(cause) => Err(unusable(name, cause)),
-        None => Ok(()),
-    };
-    require_no_obstacle(&state)?;
+    require_no_obstacle(paths, name, &draft, &state)?;
 
     let merged = effective(state.confirmed(), Some(&Layer::new(&draft.file)));
     k3s::judge_settings(paths, &merged).map_err(|cause| unusable(name, cause))?;
@@ -215,7 +218,7 @@ fn apply(paths: &Paths, name: &str, content: &[u8], timeout: Duration, is_forced
 
     let lock = Lock::take(paths).map_err(config_state::failure)?;
     let Stored { mut history, mut state } = load_locked(paths, &lock)?;
-    require_no_obstacle(&state)?;
+    require_no_obstacle(paths, name, &draft, &state)?;
     let deadline = clock::uptime() + timeout;
     draft.submit(link.clone(), &mut history, &mut state, &cluster, deadline).map_err(|cause| unusable(name, cause))?;
     if draft.procedure == Procedure::Try {
@@ -232,7 +235,9 @@ fn apply(paths: &Paths, name: &str, content: &[u8], timeout: Duration, is_forced
     if draft.procedure == Procedure::Store {
         return print_text(&format!("version {version} is signed; {outlook}"));
     }
-    if config_editor::await_activation(paths)?.shared_trial().is_none_or(|trial| trial.link != link) {
+    let activated = config_editor::await_activation(paths)?;
+    let is_on_trial = activated.shared_trial().is_some_and(|trial| trial.link == link);
+    if !is_on_trial {
         let text = "unable to keep the change: it has timed out, or another one has replaced it; apply it again";
         return Err(refusal(text.to_owned()));
     }
@@ -282,9 +287,11 @@ fn preview(draft: &Draft, state: &State) -> String {
 
 /// The warnings about what the new version does to an earlier change that has failed, and to the API of Kubernetes.
 fn consequences(paths: &Paths, draft: &Draft, history: &History) -> String {
-    let stopped = draft.warning(history, &shared_config::view(paths));
+    let mut warnings = Vec::from_iter(draft.warning(history, &shared_config::view(paths)));
     // etcd with one or two servers loses its quorum while a server restarts.
     let stops_api = draft.shared.restarts_k3s() && matches!(k3s::etcd::quorum::count_servers(paths), 1 | 2);
-    let restarts = stops_api.then(|| k3s::lease::API_OUTAGE.to_owned());
-    stopped.into_iter().chain(restarts).map(|text| format!("warning: {text}\n")).collect()
+    if stops_api {
+        warnings.push(k3s::lease::API_OUTAGE.to_owned());
+    }
+    warnings.iter().map(|text| format!("warning: {text}\n")).collect()
 }

@@ -46,7 +46,8 @@ pub(crate) fn sign_to_blobs(keys: &BTreeSet<Key>, data: &[u8]) -> base::Result<(
     let mut agent = UnixStream::connect(path).map_err(failed)?;
     agent.set_read_timeout(Some(ANSWER_TIMEOUT)).map_err(failed)?;
 
-    let blobs = identities(&ask(&mut agent, &[REQUEST_IDENTITIES]).map_err(failed)?).unwrap_or_default();
+    let answer = ask(&mut agent, &[REQUEST_IDENTITIES]).map_err(failed)?;
+    let blobs = identities(&answer).unwrap_or_default();
     let mut usable: Vec<_> = blobs.iter().filter_map(|blob| Some((key_of_blob(blob)?, blob))).collect();
     usable.retain(|(key, _)| keys.contains(&Hex(*key)));
     usable.sort_by_key(|(key, _)| !is_ed25519(key));
@@ -80,8 +81,14 @@ fn identities(answer: &[u8]) -> Option<Vec<Vec<u8>>> {
 
 fn sign_request(key: &[u8], data: &[u8]) -> Option<Vec<u8>> {
     // Some agents refuse the flag for a key of another kind.
-    let flags = if key.starts_with(&"ssh-rsa".encode_vec().ok()?) { RSA_SHA2_512 } else { 0 };
-    Some([vec![SIGN_REQUEST], key.encode_vec().ok()?, data.encode_vec().ok()?, flags.encode_vec().ok()?].concat())
+    let is_rsa = key.starts_with(&"ssh-rsa".encode_vec().ok()?);
+    let flags = if is_rsa { RSA_SHA2_512 } else { 0 };
+
+    let mut request = vec![SIGN_REQUEST];
+    request.extend(key.encode_vec().ok()?);
+    request.extend(data.encode_vec().ok()?);
+    request.extend(flags.encode_vec().ok()?);
+    Some(request)
 }
 
 fn parse_signature(response: &[u8]) -> Option<Vec<u8>> {

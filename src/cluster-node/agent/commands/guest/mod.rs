@@ -27,7 +27,6 @@ use cluster::membership::{Command, GuestLine, GuestRequest, Overview, Profile, R
 use mesh::{WgKey, hosts};
 use network::connection::current;
 use network::firewall;
-use network::report::Peer;
 use node::{Failure, Node, Paths, clock, print_json, print_text, random};
 
 /// Interval between requests to the agent while nodes have not answered.
@@ -46,13 +45,12 @@ struct Document<'a> {
 
 pub(super) fn command(paths: &Paths, args: &GuestArgs) -> Result<(), Failure> {
     let name = args.name.as_deref().unwrap_or_default();
-    let failed = |task: String| move |cause: base::Error| Failure::failed(format!("unable to {task}: {cause}"));
     match args.action {
-        GuestAction::Add => add(paths, name, args, failed(format!("add the guest {name}"))),
-        GuestAction::Remove => remove(paths, name, args.json, failed(format!("remove the guest {name}"))),
+        GuestAction::Add => add(paths, name, args, unable_to(format!("add the guest {name}"))),
+        GuestAction::Remove => remove(paths, name, args.json, unable_to(format!("remove the guest {name}"))),
         GuestAction::Hosts => print_hosts(paths, args.ssh),
         GuestAction::List => {
-            let overview = query_guests(paths, false).map_err(failed("list the guests".to_owned()))?;
+            let overview = query_guests(paths, false).map_err(unable_to("list the guests".to_owned()))?;
             if !overview.waiting.is_empty() {
                 warn!("no answer from {}; a later handshake there is not shown", overview.waiting.join(", "));
             }
@@ -63,13 +61,20 @@ pub(super) fn command(paths: &Paths, args: &GuestArgs) -> Result<(), Failure> {
     }
 }
 
+/// The function that turns a cause into the error "unable to `task`".
+fn unable_to(task: String) -> impl Fn(base::Error) -> Failure {
+    move |cause| Failure::failed(format!("unable to {task}: {cause}"))
+}
+
 fn add(paths: &Paths, name: &str, args: &GuestArgs, failed: impl Fn(base::Error) -> Failure) -> Result<(), Failure> {
     // The answers show which nodes can be the gateway.
     query_guests(paths, true).map_err(&failed)?;
     let node = Node::load(paths)?;
 
-    let address = args.endpoint.as_ref().and_then(|given| given.host.parse().ok());
-    if let Some(address) = address.filter(|address| node.subnet.is_host_address(*address)) {
+    if let Some(given) = &args.endpoint
+        && let Ok(address) = given.host.parse()
+        && node.subnet.is_host_address(address)
+    {
         return Err(failed(
             format!("--endpoint {address} is inside the mesh; give the gateway's outer address").into(),
         ));
@@ -79,8 +84,8 @@ fn add(paths: &Paths, name: &str, args: &GuestArgs, failed: impl Fn(base::Error)
     {
         let peers = current::read(paths).map(|document| document.peers).unwrap_or_default();
         // A peer behind NAT may share its router's address with this node.
-        let public = |peer: &&Peer| peer.verified && !peer.nat;
-        if let Some(peer) = peers.iter().filter(public).find(|peer| peer.endpoint.is_some_and(|at| given.names(at))) {
+        let mut public = peers.iter().filter(|peer| peer.verified && !peer.nat);
+        if let Some(peer) = public.find(|peer| peer.endpoint.is_some_and(|at| given.names(at))) {
             let host = &given.host;
             let peer = printable(&peer.name);
             return Err(failed(
@@ -118,7 +123,8 @@ fn add(paths: &Paths, name: &str, args: &GuestArgs, failed: impl Fn(base::Error)
     let port = gateway.endpoint.port();
 
     // A renewal keeps the endpoint that the owner gave earlier.
-    let given = args.endpoint.clone().or_else(|| arguments::endpoint(profile.guest.endpoint.as_deref()?).ok());
+    let earlier = profile.guest.endpoint.as_deref().and_then(|text| arguments::endpoint(text).ok());
+    let given = args.endpoint.clone().or(earlier);
     let endpoint = given.map(|given| format!("{}:{}", given.host, given.port.unwrap_or(port)));
     let text = profile.text(private_key.as_deref().map(String::as_str), endpoint.as_deref());
 
@@ -133,7 +139,7 @@ fn add(paths: &Paths, name: &str, args: &GuestArgs, failed: impl Fn(base::Error)
         drop(io::stderr().write_all(code.as_bytes()));
     }
 
-    let overview = wait(paths, progress.guests, CHANGE_TIMEOUT);
+    let overview = await_answers(paths, progress.guests, CHANGE_TIMEOUT);
     let via = &gateway.name;
     if let Some((_, cause)) = overview.failed.iter().find(|(node, _)| node == via) {
         let next = "repair that, or remove the guest and add it with --via NODE";
@@ -166,7 +172,7 @@ fn remove(paths: &Paths, name: &str, json: bool, failed: impl Fn(base::Error) ->
     // Another node may have added the guest a moment ago.
     query_guests(paths, true).map_err(&failed)?;
     let (_, progress) = key_change::record(paths, &Command::RemoveGuest { name: name.to_owned() }).map_err(&failed)?;
-    let overview = wait(paths, progress.guests, CHANGE_TIMEOUT);
+    let overview = await_answers(paths, progress.guests, CHANGE_TIMEOUT);
     if !overview.waiting.is_empty() {
         return Err(failed(format!(
             "it is recorded, and goes on by itself, but {} may still admit the guest; check that node-agent runs there",
@@ -208,11 +214,11 @@ fn new_key() -> Result<(WgKey, Zeroizing<String>), Failure> {
 /// Has the agent ask all living members for their guests, and returns the result.
 fn query_guests(paths: &Paths, before_change: bool) -> base::Result<Overview> {
     let (_, progress) = key_change::record(paths, &Command::SurveyGuests { before_change })?;
-    Ok(wait(paths, progress.guests, QUERY_TIMEOUT))
+    Ok(await_answers(paths, progress.guests, QUERY_TIMEOUT))
 }
 
 /// Polls the agent until no node is awaited or the time is over, and returns the last state.
-fn wait(paths: &Paths, mut overview: Overview, timeout: Duration) -> Overview {
+fn await_answers(paths: &Paths, mut overview: Overview, timeout: Duration) -> Overview {
     let started = Instant::now();
     while !overview.waiting.is_empty() && started.elapsed() < timeout {
         sleep(POLL_INTERVAL);
@@ -265,8 +271,8 @@ fn print_hosts(paths: &Paths, ssh: bool) -> Result<(), Failure> {
     let mut peers: Vec<_> = document.peers.iter().filter(|peer| peer.verified).collect();
     // Names that differ only in case collide, and the first one wins. Lower-case names come first, then smaller ids.
     peers.sort_by_key(|peer| (peer.name.chars().any(|letter| letter.is_ascii_uppercase()), &peer.node_id));
-    let peers = peers.into_iter().filter_map(|peer| Some((peer.name.as_str(), peer.address?)));
-    let names = [(document.own.name.as_str(), document.own.address)].into_iter().chain(peers);
+    let mut names = vec![(document.own.name.as_str(), document.own.address)];
+    names.extend(peers.into_iter().filter_map(|peer| Some((peer.name.as_str(), peer.address?))));
 
     if ssh {
         return print_text(&hosts::ssh_config(names));

@@ -119,8 +119,12 @@ impl Invitation {
         self.roles.get_or_insert_default().capabilities.get_or_insert_default().ephemeral = true;
     }
 
+    fn capabilities(&self) -> Option<&Capabilities> {
+        self.roles.as_ref()?.capabilities.as_ref()
+    }
+
     fn virtual_ip(&self) -> Option<Ipv4Addr> {
-        self.roles.as_ref()?.capabilities.as_ref()?.virtual_ip
+        self.capabilities()?.virtual_ip
     }
 
     /// The text of node.yaml, whose values cluster.yaml may override. `version` is the version of this machine's
@@ -141,10 +145,13 @@ impl Invitation {
     /// keep quotes, and `env $(...)` would execute a comment.
     pub(super) fn variables(&self) -> Zeroizing<String> {
         let Invitation { cluster, discovery, networking, roles, k3s: _, firewall: _ } = self;
-        let targets = discovery.bootstrap_peers.iter().map(String::as_str);
+        let mut targets = discovery.bootstrap_peers.clone();
+        if discovery.lan {
+            targets.push("lan".to_owned());
+        }
         let mut rest = format!(
             "NODE_JOIN={}\nNODE_SUBNET={}\nSERF_BIND_PORT={}\nWIREGUARD_PORT={}\n",
-            targets.chain(discovery.lan.then_some("lan")).collect::<Vec<_>>().join(","),
+            targets.join(","),
             networking.subnet,
             discovery.bind_port,
             networking.listen_port
@@ -153,7 +160,7 @@ impl Invitation {
         if let Some(Roles { k3s, enabled: Some([role]), capabilities: _ }) = roles {
             rest += &format!("NODE_K3S_ENABLED={k3s}\nNODE_ROLES={}\n", role.word());
         }
-        if roles.iter().flat_map(|roles| &roles.capabilities).any(|all| all.ephemeral) {
+        if self.capabilities().is_some_and(|all| all.ephemeral) {
             rest += "NODE_EPHEMERAL=true\n";
         }
         if let Some(address) = self.virtual_ip() {
@@ -165,10 +172,9 @@ impl Invitation {
 
     /// The keys of this invitation that no variable sets.
     pub(super) fn only_in_yaml(&self) -> Vec<&'static str> {
-        let mut capabilities = self.roles.iter().flat_map(|roles| &roles.capabilities);
         let keys = [
             ("discovery.bind_addr", self.discovery.bind_addr.is_some()),
-            (config::k3s_binary::KEY, capabilities.any(|all| all.k3s_binary.is_some())),
+            (config::k3s_binary::KEY, self.capabilities().is_some_and(|all| all.k3s_binary.is_some())),
             ("k3s.server", self.k3s.is_some()),
             ("firewall", self.firewall.is_some()),
         ];

@@ -73,11 +73,12 @@ fn ensure_key_is_current(paths: &Paths, report: Option<&Document>) -> Result<(),
     }
     // Ask the agent directly: its report may lag behind an `expel` that was just interrupted. An agent of version 0.1.0
     // does not know `Invite`, so it is asked for `Progress`.
-    let from_agent = control::ask(paths, &Command::Invite)
-        .or_else(|_| control::ask(paths, &Command::Progress))
-        .ok()
-        .map(|reply| reply.progress.status);
-    let Some(status) = from_agent.as_ref().or(report.map(|report| &report.membership)) else { return Ok(()) };
+    let reply = control::ask(paths, &Command::Invite).or_else(|_| control::ask(paths, &Command::Progress));
+    let status = match (&reply, report) {
+        (Ok(reply), _) => &reply.progress.status,
+        (Err(_), Some(report)) => &report.membership,
+        (Err(_), None) => return Ok(()),
+    };
 
     if status.standing != Standing::Member {
         return Err(refusal("this node's key is superseded; run the command on another node"));
@@ -171,7 +172,8 @@ fn targets(paths: &Paths, config: &Config, report: Option<&Document>) -> Result<
         if outer.is_empty() {
             outer.push(SocketAddr::new(public, port).to_string());
         }
-        all.splice(..0, outer.into_iter().take(MAX_TARGETS - 1));
+        outer.truncate(MAX_TARGETS - 1);
+        all = [outer, all].concat();
     }
     // A DNS name comes before all addresses, because it stays valid when the address changes.
     if let Some(name) = config.discovery.advertised_name() {

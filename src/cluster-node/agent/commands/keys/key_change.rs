@@ -84,7 +84,7 @@ fn is_absent(error: &io::Error) -> bool {
 
 /// Waits until every node that is up uses the cluster's key, and logs lasting obstacles. The error has the cause and
 /// the next step.
-pub(crate) fn follow(paths: &Paths, mut progress: Progress) -> base::Result<KeyChange> {
+pub(crate) fn await_completion(paths: &Paths, mut progress: Progress) -> base::Result<KeyChange> {
     let started = Instant::now();
     let mut last_answer = Instant::now();
     let mut last_obstacle = None;
@@ -141,11 +141,12 @@ fn names<'a>(nodes: impl IntoIterator<Item = &'a NodeProgress>) -> Vec<String> {
 /// Formats the line that lists the recipients of the new key. A name that several identities share is followed by the
 /// node id, so that the operator can expel one of them by id.
 pub(crate) fn recipients_line(progress: &Progress) -> String {
-    let shown = |node: &NodeProgress| {
+    let mut recipients = Vec::new();
+    for node in &progress.nodes {
         let is_ambiguous = progress.nodes.iter().filter(|other| other.name == node.name).count() > 1;
-        if is_ambiguous { format!("{} ({})", node.name, node.node_id) } else { node.name.clone() }
-    };
-    format!("the new key goes to: {}", printable(&progress.nodes.iter().map(shown).collect::<Vec<_>>().join(", ")))
+        recipients.push(if is_ambiguous { format!("{} ({})", node.name, node.node_id) } else { node.name.clone() });
+    }
+    format!("the new key goes to: {}", printable(&recipients.join(", ")))
 }
 
 impl KeyChange {

@@ -48,7 +48,7 @@ const SETTLE_TIMEOUT: Duration = Duration::from_secs(20);
 pub(super) const VERSION: u32 = 1;
 
 /// The message for a step that succeeded on all nodes; `nodes` is their number.
-pub(crate) fn done(step: Step, key: Fingerprint, nodes: u64) -> String {
+pub(crate) fn success_message(step: Step, key: Fingerprint, nodes: u64) -> String {
     let nodes = if nodes == 1 { "the only node".to_owned() } else { format!("{nodes} of {nodes} nodes") };
     match step {
         Step::Install => format!("key {key} is on {nodes}"),
@@ -91,9 +91,13 @@ impl KeyArgument {
         if let Ok(name) = text.parse() {
             return Ok(KeyArgument::ByFingerprint(name));
         }
-        let bytes = config::value::bytes(text);
-        let key = bytes.ok().and_then(|bytes| Key::of(&config::auth_key::to_gossip_key(bytes)));
-        key.map(KeyArgument::Complete).ok_or("neither a key (16, 24, 32 or more bytes in base64) nor the 8 digits that 'node-agent keys list' shows of one")
+        if let Ok(bytes) = config::value::bytes(text)
+            && let Some(key) = Key::of(&config::auth_key::to_gossip_key(bytes))
+        {
+            return Ok(KeyArgument::Complete(key));
+        }
+        Err("neither a key (16, 24, 32 or more bytes in base64) nor the 8 digits that 'node-agent keys list' shows \
+             of one")
     }
 }
 
@@ -156,14 +160,14 @@ impl Session {
     }
 
     /// The error if gossip does not answer.
-    fn silent(&self, error: &Error) -> Failure {
+    fn no_answer(&self, error: &Error) -> Failure {
         self.failed(format!("{}: {error}", self.label), "'node-agent keys list' shows the present state")
     }
 
     /// Requests the keys of every node, and compares them with the records of the members. Returns how the keys are
     /// distributed, and the keys themselves.
     fn census(&mut self) -> Result<(KeyDistribution, Vec<Key>), Failure> {
-        let answer = self.ask(None, "").map_err(|error| self.silent(&error))?;
+        let answer = self.ask(None, "").map_err(|error| self.no_answer(&error))?;
         let mut count = KeyCounts { nodes: answer.nodes, answered: answer.answered, ..KeyCounts::default() };
         let mut keys = Vec::new();
         for (text, nodes) in answer.keys {
@@ -179,7 +183,7 @@ impl Session {
             return Err(self.failed(format!("there is no {}", path.display()), "run 'node-agent init'"));
         };
 
-        let mut members = self.runtime.block_on(self.client.members()).map_err(|error| self.silent(&error))?;
+        let mut members = self.runtime.block_on(self.client.members()).map_err(|error| self.no_answer(&error))?;
         // Gossip lists an expelled or forgotten node as failed or left until it has pruned it. Such a node misses no key.
         let expelled = expelled::Reader::new(&self.paths).read().unwrap_or_default();
         let stored = membership_file::read(&self.paths.membership()).ok().flatten();
@@ -195,9 +199,11 @@ impl Session {
     fn wait(&mut self, ready: impl Fn(&KeyDistribution) -> Result<(), Obstacle>) -> base::Result<()> {
         let started = Instant::now();
         loop {
-            let (cause, timeout) = match self.census().map(|(census, _)| ready(&census)) {
-                Ok(Ok(())) => return Ok(()),
-                Ok(Err(obstacle)) => (obstacle.to_string(), obstacle.timeout()),
+            let (cause, timeout) = match self.census() {
+                Ok((census, _)) => match ready(&census) {
+                    Ok(()) => return Ok(()),
+                    Err(obstacle) => (obstacle.to_string(), obstacle.timeout()),
+                },
                 Err(failure) => (failure.text, GOSSIP_TIMEOUT),
             };
             if started.elapsed() >= timeout {
@@ -350,7 +356,7 @@ pub(super) fn change(
         },
         Step::Remove => String::new(),
     };
-    print_text(&format!("{}{next}\n", done(step, name, nodes)))
+    print_text(&format!("{}{next}\n", success_message(step, name, nodes)))
 }
 
 /// Fails if a step would split the cluster. The error is the cause and what to do first.
@@ -570,7 +576,10 @@ mod tests {
             )
         );
 
-        assert_eq!(super::done(Step::Use, key(1), 3), format!("key {} is in use on 3 of 3 nodes", key(1)));
-        assert_eq!(super::done(Step::Remove, key(1), 1), format!("key {} is gone from the only node", key(1)));
+        assert_eq!(super::success_message(Step::Use, key(1), 3), format!("key {} is in use on 3 of 3 nodes", key(1)));
+        assert_eq!(
+            super::success_message(Step::Remove, key(1), 1),
+            format!("key {} is gone from the only node", key(1))
+        );
     }
 }

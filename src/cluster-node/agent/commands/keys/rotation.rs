@@ -26,7 +26,7 @@ pub(crate) fn rotate(paths: &Paths, serf_agents: &[String], force: bool, json: b
     let command = Command::Rotate { serf_agents: serf_agents.to_vec(), force };
     let (recorded, progress) = key_change::record(paths, &command).map_err(failed)?;
     info!("{}", key_change::recipients_line(&progress));
-    let changed = key_change::follow(paths, progress).map_err(failed)?;
+    let changed = key_change::await_completion(paths, progress).map_err(failed)?;
 
     let agents = changed.strangers.iter().filter(|name| serf_agents.contains(name));
     let key = changed.key;
@@ -35,8 +35,8 @@ pub(crate) fn rotate(paths: &Paths, serf_agents: &[String], force: bool, json: b
         return print_json(&Rotated { version: VERSION, key, removed: recorded.replaced, nodes, away: changed.away });
     }
 
-    let removals = recorded.replaced.into_iter().map(|old| (Step::Remove, old));
-    let steps = [(Step::Install, key), (Step::Use, key)].into_iter().chain(removals);
-    let lines: String = steps.map(|(step, key)| super::done(step, key, nodes) + "\n").collect();
+    let mut steps = vec![(Step::Install, key), (Step::Use, key)];
+    steps.extend(recorded.replaced.into_iter().map(|old| (Step::Remove, old)));
+    let lines: String = steps.into_iter().map(|(step, key)| super::success_message(step, key, nodes) + "\n").collect();
     print_text(&(lines + &changed.away_lines() + INVITE_HINT))
 }

@@ -10,7 +10,8 @@ use node::machine::shared_config;
 pub(super) fn warnings(paths: &Paths, nodes: &[Row]) -> Vec<String> {
     let history = shared_config::history(paths);
     let Some(version) = history.head().map(|head| head.name()) else { return Vec::new() };
-    let listed = login_digests(&NodeYaml::parse(history.chain().file.as_bytes()).login.keys.join("\n"));
+    let shared_keys = NodeYaml::parse(history.chain().file.as_bytes()).login.keys.join("\n");
+    let listed = login_digests(&shared_keys);
 
     let has_unlisted_key =
         |row: &Row| row.summary.config.iter().flat_map(|it| &it.logins).any(|key| !listed.contains(key));

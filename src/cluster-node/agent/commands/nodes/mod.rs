@@ -120,8 +120,16 @@ pub(super) fn verifiers(paths: &Paths) -> Result<Verifiers, Failure> {
 
 /// The digests of the shareable values of each other machine that answers.
 pub(super) fn own_values(paths: &Paths) -> Result<Vec<BTreeSet<String>>, Failure> {
-    let others = query_all(paths)?.nodes.into_iter().filter(|row| !row.is_own).filter_map(|row| row.summary.config);
-    Ok(others.filter(|config| config.is_machine).map(|config| config.own_values.into_iter().collect()).collect())
+    let mut digests = Vec::new();
+    for row in query_all(paths)?.nodes {
+        if !row.is_own
+            && let Some(config) = row.summary.config
+            && config.is_machine
+        {
+            digests.push(BTreeSet::from_iter(config.own_values));
+        }
+    }
+    Ok(digests)
 }
 
 /// What each other node that answers says about its k3s.
@@ -143,7 +151,7 @@ fn query_all(paths: &Paths) -> Result<Nodes, Failure> {
 
     // Makes the row of a node from its answer, or from `fallback` if it has not answered.
     let mut row = |name: &str, address: Option<Ipv4Addr>, fallback: Summary| {
-        let answer = address.and_then(|address| answers.remove(&address)).map(|(_, summary)| summary);
+        let answer = address.and_then(|address| answers.remove(&address)).map(|stage| stage.summary);
         let is_own = address == Some(document.own.address);
         let answered = answer.is_some();
         Row { name: printable(name), address, is_own, answered, summary: answer.unwrap_or(fallback).sanitized() }
@@ -152,12 +160,14 @@ fn query_all(paths: &Paths) -> Result<Nodes, Failure> {
 
     let removed = stored.as_ref().map(Stored::removed_ids).unwrap_or_default();
     let ephemeral = stored.as_ref().map(Stored::ephemeral_ids).unwrap_or_default();
-    let is_gone = |peer: &Peer| {
-        let Some(id) = &peer.node_id else { return false };
+    for peer in &document.peers {
         let is_absent = peer.status != Status::Alive.word();
-        removed.contains(id) || (is_absent && ephemeral.contains(id))
-    };
-    for peer in document.peers.iter().filter(|peer| !is_gone(peer)) {
+        if let Some(id) = &peer.node_id
+            && (removed.contains(id) || (is_absent && ephemeral.contains(id)))
+        {
+            continue;
+        }
+
         let is_filtered = peer.address.is_some_and(|address| filtered.contains(&address));
         let problem = if is_filtered { firewall_advice(peer, &document.own.interface) } else { silence(peer) };
         let version = peer.version.clone();
@@ -203,9 +213,11 @@ async fn filtered_peers(document: &Document, answers: &BTreeMap<Ipv4Addr, Stage>
     let mut tests = tokio::task::JoinSet::new();
     let living = document.peers.iter().filter(|peer| peer.connected && peer.status == Status::Alive.word());
     for peer in living.filter_map(|peer| peer.address).filter(|peer| !answers.contains_key(peer)) {
-        tests.spawn(async move { (passage::test(own, peer).await == Passage::OnlyPings).then_some(peer) });
+        tests.spawn(async move { (peer, passage::test(own, peer).await) });
     }
-    tests.join_all().await.into_iter().flatten().collect()
+
+    let results = tests.join_all().await;
+    results.into_iter().filter(|(_, passage)| *passage == Passage::OnlyPings).map(|(peer, _)| peer).collect()
 }
 
 fn firewall_advice(peer: &Peer, interface: &str) -> String {

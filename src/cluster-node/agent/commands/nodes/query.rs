@@ -34,13 +34,12 @@ pub(super) async fn ask(paths: &Paths, document: &Document, keyring: &Keyring) -
     answers
 }
 
-/// How long to wait for a node, counted from the first request. `last` is the last stage that it has sent, whose flag
-/// says whether it is final.
+/// How long to wait for a node, counted from the first request. `last` is the last stage that it has sent.
 fn timeout_after(last: Option<&Stage>) -> Duration {
     match last {
-        Some((true, _)) => Duration::ZERO,
-        Some((false, summary)) if summary.healthy.is_none() => VERDICT_TIMEOUT,
-        Some((false, _)) | None => ANSWER_TIMEOUT,
+        Some(stage) if stage.is_final => Duration::ZERO,
+        Some(stage) if stage.summary.healthy.is_none() => VERDICT_TIMEOUT,
+        _ => ANSWER_TIMEOUT,
     }
 }
 
@@ -83,9 +82,9 @@ async fn ask_peers(
                 if sender.port() == PORT
                     && pending.contains(sender.ip())
                     && let Some(datagram) = buffer.get(..length)
-                    && let Some(stage) = summary::parse_reply(nonce, datagram)
+                    && let Some((is_final, summary)) = summary::parse_reply(nonce, datagram)
                 {
-                    answers.insert(*sender.ip(), stage);
+                    answers.insert(*sender.ip(), Stage { is_final, summary });
                 }
             }
         }

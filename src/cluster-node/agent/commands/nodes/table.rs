@@ -21,7 +21,8 @@ pub(super) fn text(nodes: &[Row], width: usize) -> String {
     let config_heading = if has_config { "CONFIG" } else { "" };
     let head = ["NAME", "HEALTH", "VERSION", "UPTIME", "LOAD", "MEMORY", "DISK", "KUBERNETES", config_heading]
         .map(str::to_owned);
-    let mut rows: Vec<_> = [head].into_iter().chain(nodes.iter().map(|node| row(node, has_config))).collect();
+    let mut rows = vec![head];
+    rows.extend(nodes.iter().map(|node| row(node, has_config)));
 
     for name in DISPENSABLE {
         if table(&rows).lines().any(|line| columns::width(line) > width) {
@@ -32,8 +33,10 @@ pub(super) fn text(nodes: &[Row], width: usize) -> String {
 
     // Duplicate lines are dropped, because several nodes may have the same finding about the cluster.
     let mut seen = BTreeSet::new();
-    let lines = nodes.iter().flat_map(errors).chain(nodes.iter().flat_map(warnings));
-    let problems: String = lines.filter(|line| seen.insert(line.clone())).map(|line| line + "\n").collect();
+    let mut lines = Vec::from_iter(nodes.iter().flat_map(errors));
+    lines.extend(nodes.iter().flat_map(warnings));
+    lines.retain(|line| seen.insert(line.clone()));
+    let problems: String = lines.into_iter().map(|line| line + "\n").collect();
     if !problems.is_empty() {
         text += &format!("\n{problems}");
     }
@@ -49,16 +52,21 @@ fn errors(Row { name, answered, summary, .. }: &Row) -> Vec<String> {
     let silent = if *answered { "" } else { " did not answer" };
 
     let further = summary.findings.iter().filter(|finding| finding.is_error() && !problem.contains(&finding.text));
-    [format!("{name}{silent}: {problem}")].into_iter().chain(further.map(|error| format!("{name}: {error}"))).collect()
+    let mut lines = vec![format!("{name}{silent}: {problem}")];
+    lines.extend(further.map(|error| format!("{name}: {error}")));
+    lines
 }
 
 /// The lines for a node's findings that are not errors.
 fn warnings(Row { name, summary, .. }: &Row) -> Vec<String> {
-    let more = |count| format!("warning: {name}: 'node-agent status' there has {count} more");
-
-    let of_cluster = summary.warnings.iter().map(|message| format!("warning: {message}"));
-    let others = summary.findings.iter().filter(|finding| !finding.is_error()).map(|it| warning_line(name, it));
-    of_cluster.chain(others).chain(summary.more_findings.map(more)).collect()
+    let mut lines = Vec::from_iter(summary.warnings.iter().map(|message| format!("warning: {message}")));
+    for finding in summary.findings.iter().filter(|finding| !finding.is_error()) {
+        lines.push(warning_line(name, finding));
+    }
+    if let Some(count) = summary.more_findings {
+        lines.push(format!("warning: {name}: 'node-agent status' there has {count} more"));
+    }
+    lines
 }
 
 fn warning_line(name: &str, finding: &Finding) -> String {
@@ -69,11 +77,9 @@ fn warning_line(name: &str, finding: &Finding) -> String {
 /// Empties the column with this heading, and moves it to the end, where it takes no room.
 fn remove_column(rows: &mut [[String; 9]], name: &str) {
     let Some(at) = rows.first().and_then(|head| head.iter().position(|cell| cell == name)) else { return };
-    for cells in rows.iter_mut().filter_map(|row| row.get_mut(at..)) {
-        if let Some(cell) = cells.first_mut() {
-            cell.clear();
-        }
-        cells.rotate_left(1);
+    for row in rows {
+        row[at].clear();
+        row[at..].rotate_left(1);
     }
 }
 
@@ -108,7 +114,8 @@ fn config_cell(config: Option<&SharedConfig>) -> Option<String> {
 }
 
 fn usage(Usage { used_bytes, total_bytes }: Usage) -> Option<String> {
-    let percent = (u128::from(used_bytes.min(total_bytes)) * 100).checked_div(total_bytes.into())?;
+    let used = u128::from(used_bytes.min(total_bytes));
+    let percent = (used * 100).checked_div(total_bytes.into())?;
     Some(format!("{percent}% of {}", size::format(total_bytes)))
 }
 

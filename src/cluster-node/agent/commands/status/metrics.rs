@@ -36,7 +36,8 @@ pub(crate) fn print(host: &Host) -> Result<(), Failure> {
 
     let Survey { findings, report, .. } = Survey::take(host, Depth::Check);
     let document = report.inspect_err(|failure| warn!("{}", failure.text)).ok();
-    print_text(&families(document.as_ref(), &findings, &image::version(&host.paths), clock::uptime()).concat())
+    let all = families(document.as_ref(), &findings, &image::version(&host.paths), clock::uptime());
+    print_text(&all.concat())
 }
 
 /// The text of each metric; empty for one without a value.
@@ -72,7 +73,8 @@ fn families(document: Option<&Document>, findings: &Findings, version: &str, upt
     all.push(family("virtual_ip_held", "Whether this node holds the virtual IP.", held));
 
     let members = [Status::Alive, Status::Leaving, Status::Left, Status::Failed].map(|status| {
-        (labels(&[("status", status.word())]), document.gossip.get(status.word()).copied().unwrap_or(0) as f64)
+        let count = document.gossip.get(status.word()).copied().unwrap_or(0);
+        (labels(&[("status", status.word())]), count as f64)
     });
     all.push(family("members", "Members of gossip, including this node.", members));
 
@@ -85,17 +87,20 @@ fn families(document: Option<&Document>, findings: &Findings, version: &str, upt
     let help = "The number of members that were not removed, and that gossip does not show as alive.";
     all.push(single("missing_members", help, Some(document.missing.len() as f64)));
     let last_seen = document.missing.iter().filter_map(|member| {
-        Some((labels(&[("peer", &member.name), ("node_id", member.node_id.as_str())]), member.last_seen?.secs() as f64))
+        let seconds = member.last_seen?.secs() as f64;
+        Some((labels(&[("peer", &member.name), ("node_id", member.node_id.as_str())]), seconds))
     });
     let help = "When this node last saw a missing member, in Unix time.";
     all.push(family("missing_member_last_seen_time_seconds", help, last_seen));
 
-    for (name, help, value) in PEER_METRICS {
-        // The address is a label too. It keeps two peers apart whose names differ only in control characters.
-        let sample = |peer: &Peer| {
-            Some((labels(&[("peer", &peer.name), ("address", &peer.address?.to_string())]), value(peer)?))
-        };
-        all.push(family(&format!("peer_{name}"), help, document.peers.iter().filter_map(sample)));
+    for (name, help, value_of) in PEER_METRICS {
+        let mut samples = Vec::new();
+        for peer in &document.peers {
+            let (Some(address), Some(value)) = (peer.address, value_of(peer)) else { continue };
+            // The address is a label too. It keeps two peers apart whose names differ only in control characters.
+            samples.push((labels(&[("peer", &peer.name), ("address", &address.to_string())]), value));
+        }
+        all.push(family(&format!("peer_{name}"), help, samples));
     }
     all
 }

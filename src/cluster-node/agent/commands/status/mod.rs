@@ -171,14 +171,14 @@ fn status(document: &Document, now: UnixTime, uptime: Time) -> String {
 
     // Some findings already have a line with a label of their own. The texts of those lines are collected, so that no
     // finding is printed twice.
-    let printed_texts: BTreeSet<String> =
-        (text.clone() + &footer).lines().filter_map(|it| it.get(LABEL_WIDTH + 1..)).map(str::to_owned).collect();
+    let printed = text.clone() + &footer;
+    let printed_texts: BTreeSet<&str> = printed.lines().filter_map(|line| line.get(LABEL_WIDTH + 1..)).collect();
     // Only the first finding about tunnels is printed, because it has the cause of the others.
     let repeats = Vec::from_iter(document.findings.iter().filter(|it| it.kind == Kind::Tunnel).skip(1));
     let is_redundant = |it: &Finding| repeats.contains(&it) || (it.kind == Kind::Membership && it.key == "expelled");
-    for finding in document.findings.errors().chain(document.findings.warnings()).filter(|it| !is_redundant(it)) {
+    for finding in document.findings.errors().chain(document.findings.warnings()) {
         let message = printable(&finding.to_string());
-        if !printed_texts.contains(&message) {
+        if !is_redundant(finding) && !printed_texts.contains(message.as_str()) {
             text.push_str(&labelled(label(finding), [&message]));
         }
     }
@@ -253,7 +253,10 @@ mod tests {
     /// The summary of a healthy node, or its first error.
     fn mesh_health(document: &Document, is_bootstrap: bool, uptime: Time) -> Result<String, String> {
         let error = network::connection::findings(document, is_bootstrap, uptime).into_iter().find(Finding::is_error);
-        error.map_or_else(|| Ok(network::connection::summary(document, uptime)), |error| Err(error.to_string()))
+        match error {
+            Some(error) => Err(error.to_string()),
+            None => Ok(network::connection::summary(document, uptime)),
+        }
     }
 
     #[test]

@@ -49,13 +49,16 @@ pub fn svg(document: &Document, now: UnixTime) -> String {
     // The sizes: all boxes are as wide as the longest line, and stand on a circle that has room for all.
     let columns = nodes.iter().flat_map(|node| &node.lines).map(|line| width(line)).max().unwrap_or(0);
     let box_width = to_f64(columns) * text_width("m", FONT_SIZE_PX) + 2.0 * PADDING;
-    let radius = MIN_RADIUS.max(to_f64(nodes.len()) * (box_width.max(BOX_HEIGHT) + BOX_GAP) / TAU);
+    let circumference = to_f64(nodes.len()) * (box_width.max(BOX_HEIGHT) + BOX_GAP);
+    let radius = MIN_RADIUS.max(circumference / TAU);
     let circle_width = 2.0 * (radius + MARGIN) + box_width;
     let circle_height = 2.0 * (radius + MARGIN) + BOX_HEIGHT;
     let legend_texts = State::ALL.map(|state| format!("{} {}", count(document, state), legend(state)));
     let legend_width =
         legend_texts.iter().map(|text| text_width(text, FONT_SIZE_PX) + BOX_GAP + 2.0 * MARGIN).sum::<f64>();
-    let total_width = circle_width.max(legend_width + MARGIN).max(text_width(&title, FONT_SIZE_PX) + 2.0 * MARGIN);
+    let title_width = text_width(&title, FONT_SIZE_PX) + 2.0 * MARGIN;
+    let drawing_width = circle_width.max(legend_width + MARGIN);
+    let total_width = drawing_width.max(title_width);
 
     let mut svg = Svg::new(total_width, circle_height + 2.0 * FONT_SIZE_PX + LEGEND_HEIGHT, &title);
     svg.describe(&description(document, now));
@@ -128,7 +131,9 @@ fn peer_box(document: &Document, peer: &Peer, now: UnixTime) -> NodeBox {
     let id = peer.node_id.as_ref().map(|id| format!(", node id {id}")).unwrap_or_default();
     let endpoint = peer.endpoint.map(|endpoint| format!(", endpoint {endpoint}")).unwrap_or_default();
     let title = format!("{}, {}{why}{id}{endpoint}, gossip: {}", peer.name, state.word(), peer.status);
-    let from = document.peers.iter().position(|relay| peer.via.as_ref() == Some(&relay.name)).map_or(0, |at| at + 1);
+    let relay = document.peers.iter().position(|relay| peer.via.as_ref() == Some(&relay.name));
+    // The box 0 is this node's, and those of the peers follow.
+    let from = relay.map_or(0, |index| index + 1);
     NodeBox { lines: [truncated(&peer.name, MAX_NAME_COLUMNS), address, last], title, state: Some(state), from }
 }
 
@@ -137,11 +142,12 @@ fn description(document: &Document, now: UnixTime) -> String {
     if document.peers.is_empty() {
         return "No other node is known.".to_owned();
     }
-    let one = |peer: &Peer| {
-        let node = peer_box(document, peer, now);
-        format!("{}: {}", peer.name, node.lines.last().map(String::as_str).unwrap_or_default())
-    };
-    let all: Vec<String> = document.peers.iter().map(one).collect();
+
+    let mut all = Vec::new();
+    for peer in &document.peers {
+        let [_name, _address, state] = peer_box(document, peer, now).lines;
+        all.push(format!("{}: {state}", peer.name));
+    }
     format!("Tunnels from {} to {}.", document.own.name, all.join("; "))
 }
 

@@ -138,6 +138,8 @@ fn configuration(paths: &Paths, effective: Option<&Config>, redactor: &mut Redac
     let written = read_node_yaml(&paths.node_yaml(), redactor);
     let last_good = read_node_yaml(&paths.last_good_node_yaml(), redactor);
     let effective = effective.unwrap_or(&written);
+
+    // A value without a name stays out of the archive. It only teaches the redactor its secrets.
     let mut values = Vec::new();
     for (name, config) in [(None, &written), (None, &last_good), (Some("node.yaml".to_owned()), effective)] {
         secrets::of_config(paths, config, redactor);
@@ -146,7 +148,9 @@ fn configuration(paths: &Paths, effective: Option<&Config>, redactor: &mut Redac
 
     let directory = paths.resolve(Path::new("/etc/cluster-os"));
     let drop_ins = names(&directory.join("units.d")).into_iter().filter(|name| name.ends_with(".toml"));
-    for name in ["units.toml".to_owned()].into_iter().chain(drop_ins.map(|name| format!("units.d/{name}"))) {
+    let mut tables = vec!["units.toml".to_owned()];
+    tables.extend(drop_ins.map(|name| format!("units.d/{name}")));
+    for name in tables {
         let Some(text) = secrets::read(&directory.join(&name)) else { continue };
         let table = toml::from_str::<Value>(&text).unwrap_or_else(|_| {
             redactor.add_assignments(&text);
@@ -158,7 +162,7 @@ fn configuration(paths: &Paths, effective: Option<&Config>, redactor: &mut Redac
 
     let mut entries = Vec::new();
     for (name, mut value) in values {
-        // `strip` also teaches the redactor the secrets. That is the only use of a value without a name.
+        // `strip` also teaches the redactor the secrets.
         redactor.strip(&mut value);
         if let Some(name) = name {
             entries.push((format!("configuration/{name}.json"), format!("{value:#}\n")));
@@ -177,13 +181,18 @@ fn read_node_yaml(path: &Path, redactor: &mut Redactor) -> Config {
 /// The outputs of the commands, which run at the same time.
 fn commands(host: &Host, runs_k3s: bool) -> Vec<Entry> {
     let root = host.paths.resolve(Path::new("/"));
-    let own = OWN_COMMANDS.iter().copied().chain(runs_k3s.then_some(&["k3s", "--check"][..]));
-    let mut all: Vec<(&str, &[&str])> = own.map(|arguments| ("node-agent", arguments)).collect();
-    all.extend([("ip", &["-4", "route"][..]), ("ip", &["-6", "route"])]);
+    let mut all: Vec<(&str, &[&str])> = OWN_COMMANDS.iter().map(|arguments| ("node-agent", *arguments)).collect();
+    if runs_k3s {
+        all.push(("node-agent", &["k3s", "--check"]));
+    }
+    all.push(("ip", &["-4", "route"]));
+    all.push(("ip", &["-6", "route"]));
     if root == Path::new("/") {
         all.push(("initctl", &["status"]));
         // The kernel's log is this node's own only on a machine.
-        all.extend(host.is_machine().then_some(("dmesg", &[][..])));
+        if host.is_machine() {
+            all.push(("dmesg", &[]));
+        }
     }
 
     thread::scope(|scope| {
@@ -210,7 +219,8 @@ fn run_command(root: &Path, program: &str, arguments: &[&str]) -> Entry {
         Ok(None) => format!("no answer within {} s\n", COMMAND_TIMEOUT.as_secs()),
         Err(error) => format!("unable to run it: {}\n", reason(&error)),
     };
-    let words: Vec<&str> = [program].into_iter().chain(arguments.iter().map(|word| word.trim_matches('-'))).collect();
+    let mut words = vec![program];
+    words.extend(arguments.iter().map(|word| word.trim_matches('-')));
     (format!("commands/{}.txt", words.join("-")), content)
 }
 
@@ -225,7 +235,7 @@ fn logs(paths: &Paths) -> Vec<PathBuf> {
 
 /// The names in a directory, sorted.
 fn names(directory: &Path) -> Vec<String> {
-    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    let entries = files::entries(directory);
     let mut names: Vec<String> = entries.filter_map(|entry| entry.file_name().into_string().ok()).collect();
     names.sort();
     names

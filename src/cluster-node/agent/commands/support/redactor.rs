@@ -215,9 +215,9 @@ impl Redactor {
 
     /// Learns and replaces every string and number in `value`.
     fn learn_and_hide(&mut self, value: &mut Value) {
-        for_each_scalar(value, &mut |scalar| {
-            let secret = std::mem::replace(scalar, REDACTED.into());
-            self.add_text(&secret.as_str().map_or_else(|| secret.to_string(), str::to_owned));
+        for_each_scalar(value, &mut |scalar| match std::mem::replace(scalar, REDACTED.into()) {
+            Value::String(text) => self.add_text(&text),
+            number => self.add_text(&number.to_string()),
         });
     }
 
@@ -226,10 +226,20 @@ impl Redactor {
         // First, mark the bytes of known secrets, and of values that their context shows to be secret.
         let bytes = text.as_bytes();
         let mut hidden = vec![false; bytes.len()];
-        let windows = bytes.windows(WINDOW_BYTES).enumerate().filter(|(_, window)| self.windows.contains(*window));
-        let short = self.short.iter().flat_map(|secret| text.match_indices(secret.as_str()));
-        let known = windows.map(|(at, _)| at..at + WINDOW_BYTES).chain(short.map(|(at, found)| at..at + found.len()));
-        for range in known.chain(named_values(text)).chain(credentials(text)).chain(private_key_blocks(text)) {
+        for (at, window) in bytes.windows(WINDOW_BYTES).enumerate() {
+            if self.windows.contains(window) {
+                hidden[at..at + WINDOW_BYTES].fill(true);
+            }
+        }
+        for secret in &self.short {
+            for (at, _) in text.match_indices(secret.as_str()) {
+                hidden[at..at + secret.len()].fill(true);
+            }
+        }
+        let mut by_context = named_values(text);
+        by_context.extend(credentials(text));
+        by_context.extend(private_key_blocks(text));
+        for range in by_context {
             hidden[range].fill(true);
         }
 
@@ -264,7 +274,8 @@ impl Redactor {
 fn strip_command(value: &mut Value) {
     if let Some([program, arguments @ ..]) = value.as_array_mut().map(Vec::as_mut_slice) {
         let words = program.as_str().unwrap_or_default();
-        if !words.rsplit('/').next().is_some_and(|name| OWN_PROGRAMS.contains(&name)) {
+        let is_own = words.rsplit('/').next().is_some_and(|name| OWN_PROGRAMS.contains(&name));
+        if !is_own {
             arguments.fill(REDACTED.into());
         }
         // A user may have written a whole command line as one word. A bug report may well be about that mistake, so the
@@ -299,16 +310,18 @@ fn for_each_scalar(value: &mut Value, action: &mut impl FnMut(&mut Value)) {
 fn is_secret_name(name: &str) -> bool {
     let plain: String = name.chars().filter(char::is_ascii_alphanumeric).collect::<String>().to_ascii_lowercase();
     let is_variable = ["_KEY", "_PASS", "_PWD"].iter().any(|end| name.ends_with(end));
-    (is_variable || SECRET_NAMES.iter().any(|part| plain.contains(part)))
-        && !PATH_NAMES.iter().any(|end| plain.ends_with(end))
+    let has_secret_word = SECRET_NAMES.iter().any(|part| plain.contains(part));
+    let is_path = PATH_NAMES.iter().any(|end| plain.ends_with(end));
+    (is_variable || has_secret_word) && !is_path
 }
 
 /// The ranges of the longest runs of bytes that `belong`, which must be ASCII.
 fn words(text: &str, belong: fn(u8) -> bool) -> impl Iterator<Item = Range<usize>> {
     let mut end = 0;
     text.as_bytes().chunk_by(move |one, next| belong(*one) == belong(*next)).filter_map(move |run| {
+        let start = end;
         end += run.len();
-        belong(run[0]).then(|| end - run.len()..end)
+        belong(run[0]).then_some(start..end)
     })
 }
 
@@ -372,7 +385,8 @@ fn closing_quote(text: &str, quote: u8) -> usize {
 fn credentials(text: &str) -> impl Iterator<Item = Range<usize>> {
     text.match_indices("://").filter_map(|(at, scheme)| {
         let start = at + scheme.len();
-        let (user, _) = text[start..].split([' ', '\t', '\n', '"']).next()?.rsplit_once('@')?;
+        let after_scheme = text[start..].split([' ', '\t', '\n', '"']).next()?;
+        let (user, _) = after_scheme.rsplit_once('@')?;
         let offset = user.find(':').map_or(0, |colon| colon + 1);
         Some(start + offset..start + user.len())
     })

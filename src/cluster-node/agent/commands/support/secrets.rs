@@ -90,11 +90,11 @@ pub(super) fn of_state(paths: &Paths, redactor: &mut Redactor) {
         }
     }
 
-    let dump_with_timeout = async {
-        let dump = async { Device::open(&document.own.interface).await.ok()?.dump().await.ok() };
-        tokio::time::timeout(COMMAND_TIMEOUT, dump).await.ok()?
+    let Ok(runtime) = runtime() else { return };
+    let dump = async { Device::open(&document.own.interface).await.ok()?.dump().await.ok() };
+    let Ok(Some(device)) = runtime.block_on(async { tokio::time::timeout(COMMAND_TIMEOUT, dump).await }) else {
+        return;
     };
-    let Some(device) = runtime().ok().and_then(|runtime| runtime.block_on(dump_with_timeout)) else { return };
     for peer in device.peers {
         if peer.psk.is_some() {
             redactor.add_bytes(peer.psk.bytes());
@@ -104,14 +104,28 @@ pub(super) fn of_state(paths: &Paths, redactor: &mut Redactor) {
 
 /// Learns the secrets in the files that the units of `table` name as `secrets` and `env-file`.
 pub(super) fn of_units(paths: &Paths, table: &Value, redactor: &mut Redactor) {
-    let content = |path: &Value| read(&paths.resolve(Path::new(path.as_str()?.trim_start_matches('-'))));
-    for unit in table["unit"].as_object().into_iter().flat_map(|units| units.values()) {
-        let secrets = unit["secrets"].as_object().into_iter().flat_map(|secrets| secrets.values());
-        secrets.filter_map(content).for_each(|secret| redactor.add_text(&secret));
-        // `env-file` is a list of paths, or a single path.
-        let env_files = unit["env-file"].as_array().into_iter().flatten().chain([&unit["env-file"]]);
-        env_files.filter_map(content).for_each(|text| redactor.add_assignments(&text));
+    let Some(units) = table["unit"].as_object() else { return };
+    for unit in units.values() {
+        if let Some(secrets) = unit["secrets"].as_object() {
+            for secret in secrets.values().filter_map(|path| read_named(paths, path)) {
+                redactor.add_text(&secret);
+            }
+        }
+
+        let env_files = match &unit["env-file"] {
+            Value::Array(list) => list.as_slice(),
+            single => std::slice::from_ref(single),
+        };
+        for text in env_files.iter().filter_map(|path| read_named(paths, path)) {
+            redactor.add_assignments(&text);
+        }
     }
+}
+
+/// The content of a file that a unit names. A leading `-` marks the file as optional.
+fn read_named(paths: &Paths, path: &Value) -> Option<String> {
+    let path = path.as_str()?.trim_start_matches('-');
+    read(&paths.resolve(Path::new(path)))
 }
 
 /// Timeout for each command. `node-agent status` may wait 10 s for a gossip that hangs, and 10 s for a device that

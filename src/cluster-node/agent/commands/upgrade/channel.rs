@@ -152,9 +152,10 @@ struct Keeper<'a> {
 impl Keeper<'_> {
     fn store(&self) -> Result<(), Failure> {
         let paths = self.peers.paths;
-        let stored = upgrade_state::update_ledger(paths, |own| own.ledger.merge(&self.ledger))
-            .and_then(|_| upgrade_state::store_scheduler(paths, self.scheduler));
-        stored.map_err(|error| failed(format!("unable to store its state: {}; check the disk", reason(&error))))?;
+        let unwritable =
+            |error: std::io::Error| failed(format!("unable to store its state: {}; check the disk", reason(&error)));
+        upgrade_state::update_ledger(paths, |own| own.ledger.merge(&self.ledger)).map_err(unwritable)?;
+        upgrade_state::store_scheduler(paths, self.scheduler).map_err(unwritable)?;
         self.channel.keep_only(self.scheduler.files());
         Ok(())
     }
@@ -191,16 +192,21 @@ impl Keeper<'_> {
         // The state is stored before the download. Otherwise a machine that cannot write would download the same file
         // every minute.
         self.store()?;
-        let wanted = self.channel.index().and_then(|index| self.scheduler.wanted(index, &self.ledger));
-        let files: Result<Vec<Claim>, _> = wanted.and_then(|wanted| {
-            // The files of the replaced release are removed first, to make room.
-            self.channel.keep_only(wanted.iter().map(|listing| &listing.claim));
-            wanted.into_iter().map(|listing| self.fetch(listing)).collect()
-        });
+        let files = self.fetch_wanted();
 
         let cause = files.as_ref().err().map(|error| self.cause(error));
         self.scheduler.polled(self.now()?, &self.ledger, files);
         Ok(cause)
+    }
+
+    /// Reads the index, and stores the files that the scheduler wants.
+    fn fetch_wanted(&mut self) -> Result<Vec<Claim>, PollError> {
+        let index = self.channel.index()?;
+        let wanted = self.scheduler.wanted(index, &self.ledger)?;
+
+        // The files of the replaced release are removed first, to make room.
+        self.channel.keep_only(wanted.iter().map(|listing| &listing.claim));
+        wanted.into_iter().map(|listing| self.fetch(listing)).collect()
     }
 
     fn cause(&self, (PollError::Unavailable(cause) | PollError::Refused(cause)): &PollError) -> String {
@@ -255,7 +261,8 @@ impl Keeper<'_> {
         }
 
         let answers = self.peers.share_with_all(&self.ledger);
-        if let Some(turn) = turn.filter(|turn| turn.is_granted(&answers))
+        if let Some(turn) = turn
+            && turn.is_granted(&answers)
             && lease::take(self.peers.paths, &self.peers.own.config, Reason::Image, Urgency::Routine).is_ok()
         {
             self.perform(&turn);

@@ -65,7 +65,7 @@ impl Channel<'_> {
         loop {
             let count = (stream.read)(&mut buffer).context(name)?;
             done += count as u64;
-            if done.max(stream.total.unwrap_or_default()) > max_bytes {
+            if done > max_bytes || stream.total.is_some_and(|total| total > max_bytes) {
                 bail!("{name}: {excess}");
             }
             if began.elapsed() > DOWNLOAD_TIMEOUT {

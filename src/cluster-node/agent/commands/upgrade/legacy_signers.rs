@@ -15,10 +15,15 @@ use upkeep::upgrade::ssh_signature::{self, MAX_SIGNATURE_BYTES};
 
 /// Fails if `plan` gives an older machine a file whose signing key is not Ed25519. Older machines verify no other kind.
 pub(super) fn require_verifiable(paths: &Paths, files: &[UpgradeFile], plan: &Plan) -> Result<(), Failure> {
-    let has_other_key_type =
-        |index: usize| files.get(index).and_then(|it| signer(&it.file)).is_some_and(|key| !is_ed25519(&key));
-    let mut names: Vec<String> =
-        plan.others.iter().filter(|it| has_other_key_type(it.file)).map(|it| it.name.clone()).collect();
+    let mut names: Vec<String> = Vec::new();
+    for target in &plan.others {
+        if let Some(upgrade) = files.get(target.file)
+            && let Some(key) = signer(&upgrade.file)
+            && !is_ed25519(&key)
+        {
+            names.push(target.name.clone());
+        }
+    }
     if names.is_empty() {
         return Ok(());
     }
@@ -41,7 +46,7 @@ pub(super) fn objection(peers: &Peers<'_>, file: &File, claim: &Claim) -> Option
     let verifiers = nodes::verifiers(peers.paths).ok()?;
     let mut names = [verifiers.older, verifiers.oldest].concat();
     names.retain(|name| peers.ask(name, RemoteAction::Report).is_some_and(|report| needs(&report, claim)));
-    (!names.is_empty()).then(|| advice(&names))
+    if names.is_empty() { None } else { Some(advice(&names)) }
 }
 
 /// Whether the machine of `report` runs an older image of the architecture of `claim`.

@@ -72,9 +72,12 @@ pub(super) fn command(
     for target in &plan.done {
         print_line(&format!("{}: has {} already", target.name, claims[target.file].version))?;
     }
-    match plan.strict_budgets.as_deref().map(k3s_policy::warnings::budget_warning) {
-        Some(Some(warning)) => log::warn!("{}", base::text::printable(&warning)),
-        Some(None) => {}
+    match plan.strict_budgets.as_deref() {
+        Some(budgets) => {
+            if let Some(warning) = k3s_policy::warnings::budget_warning(budgets) {
+                log::warn!("{}", base::text::printable(&warning));
+            }
+        }
         None => log::warn!(
             "unable to check the PodDisruptionBudgets: no k3s server has reported them; if a drain stops, look at \
              'k3s kubectl get pdb -A' on a server"
@@ -119,8 +122,11 @@ fn open(paths: &Paths, source: Source) -> Result<UpgradeFile, Failure> {
     if appliance_status::read(paths).is_none() {
         return source.open(paths, Route::Environment, &mut progress);
     }
-    let upgrade = super::signing::by_agent(paths, fetch(paths, source, Route::Environment, &mut progress)?)?;
-    call(paths, Step::Verify, &upgrade, &mut progress).map(|()| upgrade)
+
+    let fetched = fetch(paths, source, Route::Environment, &mut progress)?;
+    let signed = super::signing::by_agent(paths, fetched)?;
+    call(paths, Step::Verify, &signed, &mut progress)?;
+    Ok(signed)
 }
 
 /// Why a rollout has stopped.
@@ -249,11 +255,11 @@ impl Rollout<'_> {
                             self.begin_turn(&node, &version, excused)?;
                         }
                     }
-                    self.answer(&node, request, &mut meter)
+                    self.ask(&node, request, &mut meter)
                 }
                 Action::Poll(node) => {
                     sleep(POLL_INTERVAL);
-                    self.answer(&node, RemoteAction::Report, &mut meter)
+                    self.ask(&node, RemoteAction::Report, &mut meter)
                 }
                 Action::Drain(name) => Event::Kubernetes(k3s::drain_remote(paths, config, &name, DRAIN_TIMEOUT)),
                 Action::Uncordon => Event::Kubernetes(k3s::uncordon_drained(paths, config).map(|()| String::new())),
@@ -320,7 +326,7 @@ impl Rollout<'_> {
     }
 
     /// Like [`Peers::ask`]. `meter` shows the progress while the node installs, and ends its line afterwards.
-    fn answer(&self, node: &str, request: RemoteAction, meter: &mut Option<Meter>) -> Event {
+    fn ask(&self, node: &str, request: RemoteAction, meter: &mut Option<Meter>) -> Event {
         let report = self.peers.ask(node, request);
         match &report {
             Some(Report { transfer: Some(transfer), .. }) => {

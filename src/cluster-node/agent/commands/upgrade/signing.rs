@@ -34,7 +34,8 @@ pub(super) fn by_agent(paths: &Paths, upgrade: UpgradeFile) -> Result<UpgradeFil
     let unwritable = |error: io::Error| refused(name, format!("unable to sign a copy in /var: {}", reason(&error)));
     let UnsignedCopy { file: copy, length, sha512 } = copy_and_hash(paths, &upgrade.file).map_err(unwritable)?;
 
-    let logins = signers_of(&files::read_bytes(&paths.node_yaml()).ok().flatten().unwrap_or_default());
+    let node_yaml = files::read_bytes(&paths.node_yaml()).ok().flatten().unwrap_or_default();
+    let logins = signers_of(&node_yaml);
     let (key, signature) = ssh_agent::sign_to_blobs(&logins, &signed_data(NAMESPACE, &sha512))
         .map_err(|cause| refused(name, format!("it is not signed, and {cause}; run 'ssh-add' on your computer")))?;
     copy.write_all_at(armor(&key, &signature).as_bytes(), length).map_err(unwritable)?;
@@ -58,7 +59,10 @@ fn copy_and_hash(paths: &Paths, mut from: &File) -> io::Result<UnsignedCopy> {
 
     loop {
         let count = from.read(&mut buffer)?;
-        let Some(chunk) = buffer.get(..count).filter(|chunk| !chunk.is_empty()) else { break };
+        if count == 0 {
+            break;
+        }
+        let chunk = &buffer[..count];
         digest.update(chunk);
         copy.write_all(chunk)?;
         length += count as u64;
