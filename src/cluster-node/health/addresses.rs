@@ -28,7 +28,9 @@ pub fn try_new(paths: &Paths, old: &[u8], new: &[u8], is_forced: bool) -> Result
     let post_failure = if has_new_url { url.and_then(|url| post(paths, &url)) } else { None };
     let channel_failure = if has_new_channel { checks::channel(paths, &new).and_then(Result::err) } else { None };
     let failures = Vec::from_iter(post_failure.iter().chain(&channel_failure));
-    failures.iter().try_for_each(|failure| print_text(&format!("warning: {failure}\n")))?;
+    for failure in &failures {
+        print_text(&format!("warning: {failure}\n"))?;
+    }
 
     if !failures.is_empty() && !is_forced && node::confirm("Use that address all the same?") == Some(false) {
         return Err(Failure::failed("unable to use the new address: it does not work; nothing was changed"));
@@ -38,7 +40,8 @@ pub fn try_new(paths: &Paths, old: &[u8], new: &[u8], is_forced: bool) -> Result
 
 fn post(paths: &Paths, url: &str) -> Option<Finding> {
     let own = Document::read(paths).ok().flatten().map(|document| document.own.name);
-    let cause = http::notify(paths, url, Some(&test_text(own.as_deref().unwrap_or("node-agent")))).cause()?;
+    let text = test_text(own.as_deref().unwrap_or("node-agent"));
+    let cause = http::notify(paths, url, Some(&text)).cause()?;
     let message =
         format!("a test alert to the new alerts.url has failed: {cause}; 'node-agent alerts test' tries again");
     Some(Finding::from_message(Severity::Warning, Kind::Alerts, key(url), message))

@@ -39,13 +39,16 @@ pub fn file_system(paths: &Paths, point: &str, is_essential: bool) -> Option<Fil
 /// Whether ext4 has stopped writing after an error. Recent kernels set no flag for that, so only a write shows it. A
 /// write would wake a healthy disk, so it is tried only after ext4 has counted an error.
 fn has_aborted(path: &Path) -> bool {
-    let probed = fs::metadata(path).and_then(|metadata| {
-        if ext4_error_count(metadata.dev()).is_some_and(|count| count.trim() != "0") {
-            File::options().write(true).custom_flags(libc::O_TMPFILE).open(path)?;
-        }
-        Ok(())
-    });
-    probed.is_err_and(|error| matches!(error.raw_os_error(), Some(libc::EROFS | libc::EIO)))
+    probe_writing(path).is_err_and(|error| matches!(error.raw_os_error(), Some(libc::EROFS | libc::EIO)))
+}
+
+/// Creates a file without a name in `directory`, if ext4 has counted an error there.
+fn probe_writing(directory: &Path) -> std::io::Result<()> {
+    let device = fs::metadata(directory)?.dev();
+    if ext4_error_count(device).is_some_and(|count| count.trim() != "0") {
+        File::options().write(true).custom_flags(libc::O_TMPFILE).open(directory)?;
+    }
+    Ok(())
 }
 
 /// The counter of errors as sysfs shows it; `None` unless the device has ext4.
@@ -58,14 +61,19 @@ fn ext4_error_count(device: u64) -> Option<String> {
 pub(crate) fn file_systems(paths: &Paths, config: Option<&Config>) -> Vec<Finding> {
     let device = |path: &Path| fs::metadata(paths.resolve(path)).ok().map(|metadata| metadata.dev());
     let is_mounted = |point: &str| device(Path::new(point)) != Path::new(point).parent().and_then(device);
+    let runs_k3s = config.is_some_and(Config::is_k3s_enabled);
+
     // Each mount point is paired with whether its file system is essential.
-    let of_k3s = K3S_DIRECTORIES.map(|point| (point, config.is_some_and(Config::is_k3s_enabled)));
-    let of_apps = config.into_iter().flat_map(|config| config.disks.keys()).map(|point| (point.as_str(), false));
-    let further = of_k3s.into_iter().chain(of_apps).filter(|(point, _)| is_mounted(point));
+    let mut points = Vec::from(K3S_DIRECTORIES.map(|point| (point, runs_k3s)));
+    if let Some(config) = config {
+        points.extend(config.disks.keys().map(|point| (point.as_str(), false)));
+    }
+    points.retain(|(point, _)| is_mounted(point));
+    points.insert(0, (STATE_DIRECTORY, true));
 
     let mut devices = BTreeSet::new();
     let mut all: Vec<Finding> = Vec::new();
-    for (point, is_essential) in [(STATE_DIRECTORY, true)].into_iter().chain(further) {
+    for (point, is_essential) in points {
         let is_new_device = devices.insert(device(Path::new(point)));
         if is_new_device && let Some(found) = file_system(paths, point, is_essential) {
             all.extend(found.findings());

@@ -12,16 +12,20 @@ use node::{Paths, clock};
 /// What the boot and the machine's own units have put into the status document.
 pub(crate) fn published(paths: &Paths, config: Option<&Config>) -> Vec<Finding> {
     let status = appliance_status::read(paths).unwrap_or_default();
-    let moved = status.disks.filter(|disks| disks.boot != disks.node).map(|disks| {
+    let mut all = Vec::new();
+    if let Some(disks) = &status.disks
+        && disks.boot != disks.node
+    {
         let first = if paths.resolve(&disks.boot).exists() { "take the stick out, and " } else { "" };
         let disk = disks.node.display();
         let text = format!("this node is on {disk} now: {first}reboot");
-        Finding::warning(Kind::Install, format!("this-node-is-on-{disk}-now"), text, "")
-    });
+        all.push(Finding::warning(Kind::Install, format!("this-node-is-on-{disk}-now"), text, ""));
+    }
 
     // The reason for running from memory is left out, because the finding about the data partition has it already.
-    let others = status.problems.into_iter().filter(|finding| status.in_memory != Some(finding.to_string()));
-    moved.into_iter().chain(others).filter(|finding| !addresses::is_outdated(finding, config)).collect()
+    all.extend(status.problems.into_iter().filter(|finding| status.in_memory != Some(finding.to_string())));
+    all.retain(|finding| !addresses::is_outdated(finding, config));
+    all
 }
 
 pub(crate) fn shared_config(paths: &Paths, _: Option<&Config>) -> Vec<Finding> {
@@ -37,7 +41,8 @@ pub(crate) fn image(paths: &Paths, _: Option<&Config>) -> Vec<Finding> {
     let mut findings =
         upkeep::upgrade::image_findings::findings(&version, status.upgrade.as_ref(), trial, clock::unix_time());
     let record = soak_state::FILE.intact(paths);
-    if let Some(record) = record.as_ref().filter(|record| record.soak.version > version)
+    if let Some(record) = &record
+        && record.soak.version > version
         && let Some(rollback) = findings.iter_mut().find(|finding| finding.kind == Kind::Rollback)
     {
         rollback.remedy = record.soak.remedy();

@@ -66,7 +66,9 @@ impl Survey {
             let is_decided = with_k3s.is_none() || survey.findings.problem().is_some();
             show(&survey, is_decided);
 
-            survey.kubernetes = condition_thread.and_then(|thread| thread.join().ok().flatten());
+            if let Some(thread) = condition_thread {
+                survey.kubernetes = thread.join().unwrap_or_default();
+            }
             survey.findings.extend(survey.kubernetes.as_ref().and_then(Condition::finding));
             // If the API does not answer, the stored findings about Kubernetes are out of date, and are left out. The
             // finding about the node's condition has the cause.
@@ -100,11 +102,12 @@ impl Survey {
         let config = loaded.as_ref().copied();
         let mut findings = sources::local(paths, config.ok());
         let mut report = current_report(paths, clock::unix_time());
-        let failed = |kind, failure: &Failure| {
-            Finding::from_message(Severity::Error, kind, "", paths.supervisor().advice(&failure.text))
-        };
-        findings.extend(report.as_ref().err().map(|failure| failed(Kind::Agent, failure)));
-        findings.extend(config.err().map(|failure| failed(Kind::InvalidConfig, failure)));
+        if let Err(failure) = &report {
+            findings.push(error_of(paths, Kind::Agent, failure));
+        }
+        if let Err(failure) = config {
+            findings.push(error_of(paths, Kind::InvalidConfig, failure));
+        }
 
         if let Ok(document) = &mut report {
             document.firewall = firewall::Status::present(paths);
@@ -114,8 +117,8 @@ impl Survey {
             // If the configuration does not load, the node may be a bootstrap node, so being alone is no error.
             let is_bootstrap = config.ok().is_none_or(|config| config.discovery.bootstrap == Some(true));
             let reword = |it: Finding| Finding { text: paths.advice(&it.text), remedy: paths.advice(&it.remedy), ..it };
-            findings
-                .extend(network::connection::findings(document, is_bootstrap, clock::uptime()).into_iter().map(reword));
+            let of_mesh = network::connection::findings(document, is_bootstrap, clock::uptime());
+            findings.extend(of_mesh.into_iter().map(reword));
 
             // If the failure of the unit wg0 is reported, the findings that only follow from it are dropped.
             let failure = Step::Interface.failure(paths);
@@ -151,15 +154,10 @@ impl Survey {
 
     /// The line of `node-agent status --check`. Fails if the list has an error.
     pub fn check(&self, paths: &Paths) -> Result<String, Failure> {
-        let with_warnings = |line: String| {
-            let further = self.findings.warnings().map(Finding::to_string).filter(|message| !line.contains(message));
-            let mut parts = vec![line.clone()];
-            parts.extend(further);
-            printable(&parts.join("; warning: "))
-        };
         let Some(problem) = self.findings.problem() else {
             let document = self.report.as_ref().map_err(Failure::clone)?;
-            return Ok(with_warnings(paths.advice(&network::connection::summary(document, clock::uptime()))));
+            let summary = network::connection::summary(document, clock::uptime());
+            return Ok(self.with_warnings(&paths.advice(&summary)));
         };
 
         let code = match self.findings.errors().next().map(|error| &error.kind) {
@@ -167,8 +165,20 @@ impl Survey {
             Some(Kind::Agent) => self.report.as_ref().err().map(|failure| failure.code),
             _ => None,
         };
-        Err(Failure { code: code.unwrap_or(1), text: with_warnings(problem) })
+        Err(Failure { code: code.unwrap_or(1), text: self.with_warnings(&problem) })
     }
+
+    /// `line`, followed by the warnings that it does not contain yet.
+    fn with_warnings(&self, line: &str) -> String {
+        let further = self.findings.warnings().map(Finding::to_string).filter(|message| !line.contains(message));
+        let mut parts = vec![line.to_owned()];
+        parts.extend(further);
+        printable(&parts.join("; warning: "))
+    }
+}
+
+fn error_of(paths: &Paths, kind: Kind, failure: &Failure) -> Finding {
+    Finding::from_message(Severity::Error, kind, "", paths.supervisor().advice(&failure.text))
 }
 
 /// Whether the error of `node-agent wg0` explains this finding.
@@ -205,6 +215,7 @@ mod tests {
         add(Finding::error(Kind::Config, "a-tab", "a tab", ""));
         add(Finding::error(Kind::Network, "no-route", "no route", ""));
         let expected = "this machine is not healthy: a tab; also: no route; warning: late";
-        assert_eq!((check().code, &*check().text), (1, expected));
+        assert_eq!(check().code, 1);
+        assert_eq!(check().text, expected);
     }
 }

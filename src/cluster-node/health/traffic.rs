@@ -66,5 +66,11 @@ fn run_until(paths: &Paths, wanted: BTreeSet<Check>, deadline: Instant) -> Vec<R
         }
     }));
 
-    (0..count).map_while(|_| receiver.recv_timeout(deadline.saturating_duration_since(Instant::now())).ok()).collect()
+    let mut ended = Vec::new();
+    for _ in 0..count {
+        let time_left = deadline.saturating_duration_since(Instant::now());
+        let Ok(results) = receiver.recv_timeout(time_left) else { break };
+        ended.push(results);
+    }
+    ended
 }

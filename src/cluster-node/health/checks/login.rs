@@ -59,14 +59,18 @@ pub(super) fn check(host: &Host, units: &[UnitStatus], stopped: &BTreeSet<&str>)
     let result = match pid {
         _ if !has_keys => Err(format!("{AUTHORIZED_KEYS} has no key")),
         None => Err(format!("the unit ssh is {}", unit.map_or("missing", |unit| describe(unit.state)))),
-        Some(pid) => await_greeting()
-            .map_err(|error| format!("port {SSH_PORT} does not answer: {}", reason(&error)))
-            .and_then(|()| log_in_beside(pid).map_err(|error| printable(&reason(&error)))),
+        Some(pid) => check_server(pid),
     };
     Some(result.map_err(|cause| {
         let text = format!("a login by SSH fails: {cause}");
         Finding::error(Kind::Ssh, "a-login-by-SSH-fails", text, "see 'initctl logs ssh'")
     }))
+}
+
+/// Checks that the running server greets, and that a copy of it takes a login. The error is the cause.
+fn check_server(pid: i32) -> Result<(), String> {
+    await_greeting().map_err(|error| format!("port {SSH_PORT} does not answer: {}", reason(&error)))?;
+    log_in_to_copy(pid).map_err(|error| printable(&reason(&error)))
 }
 
 fn await_greeting() -> io::Result<()> {
@@ -89,7 +93,7 @@ fn dropbear_of(pid: i32) -> io::Result<PathBuf> {
 }
 
 /// Logs in to a copy of the server `pid`.
-fn log_in_beside(pid: i32) -> io::Result<()> {
+fn log_in_to_copy(pid: i32) -> io::Result<()> {
     let mut server = Command::new(dropbear_of(pid)?);
     server.args(fs::read_to_string(format!("/proc/{pid}/cmdline"))?.split_terminator('\0').skip(1));
 
@@ -172,7 +176,10 @@ fn log_in(mut server: Command) -> io::Result<()> {
         Ok(_) => Err(io::Error::other("root's shell does not answer")),
         Err(error) => {
             let server_log = fs::read_to_string("check.log")?;
-            Err(first_unusual_message(&server_log).map_or(error, io::Error::other))
+            match first_unusual_message(&server_log) {
+                Some(message) => Err(io::Error::other(message)),
+                None => Err(error),
+            }
         }
     }
 }

@@ -25,6 +25,18 @@ use upkeep::unit_checks::{self, describe};
 /// The result of a check; `None` if it does not apply.
 type Outcome = Option<Result<(), Finding>>;
 
+/// The checks of the node as a whole, in the order in which they run.
+const NODE_CHECKS: [Check; 8] = [
+    Check::Address,
+    Check::K3sSupply,
+    Check::Login,
+    Check::Peer,
+    Check::Kubernetes,
+    Check::NewPod,
+    Check::PodTraffic,
+    Check::Channel,
+];
+
 /// Runs all checks, or `only` these. It blocks for about a second, and for at most two minutes if nothing answers. It
 /// must not run within an async task.
 pub fn run(paths: &Paths, only: Option<&BTreeSet<Check>>) -> Results {
@@ -46,41 +58,41 @@ pub fn run(paths: &Paths, only: Option<&BTreeSet<Check>>) -> Results {
         results.0.extend(expected.map(|check| (check.clone(), Err(silence.clone()))));
     }
 
-    // If the configuration does not load, a check that needs it fails instead of being skipped.
-    let with_config = |check: &dyn Fn(&Config) -> Outcome| match &config {
-        Ok(config) => check(config),
-        Err(failure) => Some(Err(Finding::from_message(Severity::Error, Kind::InvalidConfig, "", &failure.text))),
-    };
     let all_findings = LazyCell::new(|| Survey::without_kubernetes(host).findings);
     let mesh_fault =
         || all_findings.errors().find(|it| matches!(it.kind, Kind::Agent | Kind::Mesh | Kind::Tunnel)).cloned();
 
     // On a machine only a stop by the owner excuses a unit, because a new image could have disabled it.
     let is_stopped = |unit: &UnitStatus| if host.is_machine() { stopped.contains(&*unit.name) } else { unit.off() };
-    let enabled_k3s = || units.iter().find(|unit| unit.name == "k3s" && !is_stopped(unit));
-    let of_kubernetes = |config: &Config| match units.iter().find(|unit| unit.name == "k3s") {
-        None if config.is_k3s_enabled() && !units.is_empty() => {
-            Some(Err(Finding::error(Kind::K3s, "no-unit", "the unit k3s is missing", "see 'initctl status'")))
+    let enabled_k3s = units.iter().find(|unit| unit.name == "k3s" && !is_stopped(unit));
+
+    for check in NODE_CHECKS.into_iter().filter(is_wanted) {
+        let outcome = match (&check, &config) {
+            (Check::Address, _) => Some(network::address()),
+            (Check::K3sSupply, _) => k3s_supply(host),
+            (Check::Login, _) => login::check(host, &units, &stopped),
+            (Check::Peer, _) => Some(network::peer(paths).map_err(|silence| mesh_fault().unwrap_or(silence))),
+            (Check::NewPod, _) if only.is_some() => enabled_k3s.and_then(|unit| new_pod(paths, unit)),
+            // If the configuration does not load, a check that needs it fails instead of being skipped.
+            (Check::Kubernetes | Check::PodTraffic | Check::Channel, Err(failure)) => {
+                Some(Err(Finding::from_message(Severity::Error, Kind::InvalidConfig, "", &failure.text)))
+            }
+            (Check::Kubernetes, Ok(config)) if lacks_k3s_unit(config, &units) => {
+                Some(Err(Finding::error(Kind::K3s, "no-unit", "the unit k3s is missing", "see 'initctl status'")))
+            }
+            (Check::Kubernetes, Ok(config)) => enabled_k3s.and_then(|unit| kubernetes(paths, config, unit)),
+            (Check::PodTraffic, Ok(config)) if enabled_k3s.is_some() => network::pods(paths, config),
+            (Check::Channel, Ok(config)) => channel(paths, config),
+            _ => None,
+        };
+        if let Some(result) = outcome {
+            results.0.insert(check, result);
         }
-        _ => kubernetes(paths, config, enabled_k3s()?),
-    };
+    }
 
-    let checks: [(Check, &dyn Fn() -> Outcome); 8] = [
-        (Check::Address, &|| Some(network::address())),
-        (Check::K3sSupply, &|| k3s_supply(host)),
-        (Check::Login, &|| login::check(host, &units, &stopped)),
-        (Check::Peer, &|| Some(network::peer(paths).map_err(|silence| mesh_fault().unwrap_or(silence)))),
-        (Check::Kubernetes, &|| with_config(&of_kubernetes)),
-        (Check::NewPod, &|| if only.is_some() { new_pod(paths, enabled_k3s()?) } else { None }),
-        (Check::PodTraffic, &|| with_config(&|config| enabled_k3s().and_then(|_| network::pods(paths, config)))),
-        (Check::Channel, &|| with_config(&|config| channel(paths, config))),
-    ];
-
-    let wanted = checks.into_iter().filter(|(check, _)| is_wanted(check));
-    results.0.extend(wanted.filter_map(|(check, run_check)| Some((check, run_check()?))));
     if let Some(only) = only
         && let Ok(config) = &config
-        && enabled_k3s().is_some()
+        && enabled_k3s.is_some()
     {
         results.0.extend(workloads(paths, config, only));
     }
@@ -96,6 +108,11 @@ pub fn examine(paths: &Paths, only: Option<&BTreeSet<Check>>) -> Examination {
     let findings = sources::unit_findings(paths, &supervisor::fresh_status().unwrap_or_default().units);
     let k3s_failure = findings.into_iter().find(|finding| finding.key == "k3s").map(|finding| finding.text);
     Examination { results, k3s_failure, switch }
+}
+
+/// Whether k3s is enabled, and PID 1 has answered with a table that has no unit for it.
+fn lacks_k3s_unit(config: &Config, units: &[UnitStatus]) -> bool {
+    config.is_k3s_enabled() && !units.is_empty() && units.iter().all(|unit| unit.name != "k3s")
 }
 
 fn new_pod(paths: &Paths, k3s: &UnitStatus) -> Outcome {

@@ -38,13 +38,13 @@ fn is_local(address: &IpAddr) -> bool {
 /// Checks that a peer answers a ping through the mesh. A node without peers fails too: after a boot without a network
 /// it may know of none.
 pub(super) fn peer(paths: &Paths) -> Result<(), Finding> {
-    let answers = current::read(paths).is_ok_and(|mut document| {
+    if let Ok(mut document) = current::read(paths) {
+        // The connected peers come first, because only the first `MAX_TARGETS` get a ping.
         document.peers.sort_by_key(|peer| !peer.connected);
         let living = document.peers.iter().filter(|peer| peer.status == Status::Alive.word());
-        any_answers(Some(document.own.address), living.filter_map(|peer| peer.address))
-    });
-    if answers {
-        return Ok(());
+        if any_answers(Some(document.own.address), living.filter_map(|peer| peer.address)) {
+            return Ok(());
+        }
     }
 
     let text = "no peer answers through the mesh";
@@ -69,7 +69,8 @@ pub(super) fn pods(paths: &Paths, config: &Config) -> Option<Result<(), Finding>
 }
 
 fn any_answers(source: Option<Ipv4Addr>, targets: impl Iterator<Item = Ipv4Addr>) -> bool {
-    node::runtime().is_ok_and(|runtime| runtime.block_on(path_mtu::any_answers(source, targets.take(MAX_TARGETS))))
+    let Ok(runtime) = node::runtime() else { return false };
+    runtime.block_on(path_mtu::any_answers(source, targets.take(MAX_TARGETS)))
 }
 
 pub(crate) fn channel(paths: &Paths, config: &Config) -> Option<Result<(), Finding>> {
