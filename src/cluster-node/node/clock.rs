@@ -148,7 +148,8 @@ impl HandshakeTimeCorrection {
     /// Converts the handshake times of a device to the present setting of the clock.
     pub fn correct(&mut self, observed: &mut Observed, now: UnixTime, uptime: Time) {
         let boot_time = now - uptime.since(Time::ZERO);
-        let last = self.boot_time.replace(boot_time).unwrap_or(boot_time);
+        let last = self.boot_time.unwrap_or(boot_time);
+        self.boot_time = Some(boot_time);
         if last.abs_diff(boot_time) >= MIN_STEP {
             self.offset = boot_time.since(last);
             self.before = now - self.offset;
@@ -256,7 +257,8 @@ fn correction_target(
 ) -> Option<(UnixTime, &'static str)> {
     let stored = stored.map(|stored| (stored, "when this node was up last"));
     let built = built.map(|built| (built, "when this program was built"));
-    stored.into_iter().chain(built).filter(|(to, _)| *to > now).max_by_key(|(to, _)| *to)
+    let (latest, why) = [stored, built].into_iter().flatten().max_by_key(|(time, _)| *time)?;
+    if latest > now { Some((latest, why)) } else { None }
 }
 
 /// Parses a stored time. Fails if it is damaged or implausible.
@@ -422,7 +424,7 @@ mod tests {
             assert!(is_live(NOW, NOW + DAY + since_boot, since_boot), "{since_boot}");
         }
         assert!(!is_live(NOW, NOW + DAY + endpoints::SESSION_TIMEOUT_SECS + 1, endpoints::SESSION_TIMEOUT_SECS + 1));
-        assert!(is_live(NOW + DAY + 200, NOW + DAY + 210, 210), "it is of the clock as it is now");
+        assert!(is_live(NOW + DAY + 200, NOW + DAY + 210, 210), "a handshake after the step must not be shifted");
         // The clock is set back again.
         assert!(is_live(NOW + 220, NOW + 230, 230));
     }

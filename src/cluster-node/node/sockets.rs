@@ -74,8 +74,12 @@ fn socket_address(text: &str) -> Option<SocketAddr> {
 
 /// The kernel prints an address as words of 32 bits, each in the byte order of the host.
 fn address(hex: &str) -> Option<IpAddr> {
-    let word = |at: usize| Some(u32::from_str_radix(hex.get(at..at + 8)?, 16).ok()?.to_ne_bytes());
-    let bytes = (0..hex.len()).step_by(8).map(word).collect::<Option<Vec<_>>>()?.concat();
+    let mut bytes: Vec<u8> = Vec::new();
+    for at in (0..hex.len()).step_by(8) {
+        let word = u32::from_str_radix(hex.get(at..at + 8)?, 16).ok()?;
+        bytes.extend(word.to_ne_bytes());
+    }
+
     match <[u8; 4]>::try_from(&*bytes) {
         Ok(ipv4) => Some(IpAddr::from(ipv4)),
         Err(_) => <[u8; 16]>::try_from(&*bytes).ok().map(IpAddr::from),

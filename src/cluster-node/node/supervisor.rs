@@ -93,7 +93,7 @@ pub fn is_inactive(unit: &str) -> bool {
 /// Whether the table of a machine disables a unit; `None` until PID 1 has read the table.
 pub fn is_disabled(unit: &str) -> Option<bool> {
     let answer = systemctl(MACHINE_INITCTL, &["is-enabled"], unit).output().ok()?.stdout;
-    (!answer.is_empty()).then(|| answer == b"disabled\n")
+    if answer.is_empty() { None } else { Some(answer == b"disabled\n") }
 }
 
 /// The status that the PID 1 of a machine has last written. It writes each change within 100 ms.
@@ -108,7 +108,8 @@ pub fn units() -> Vec<UnitStatus> {
 
 /// The status that PID 1 writes on request.
 pub fn fresh_status() -> Option<Status> {
-    serde_json::from_slice(&initctl(INITCTL, &["status", "--json"]).output().ok()?.stdout).ok()
+    let output = initctl(INITCTL, &["status", "--json"]).output().ok()?;
+    serde_json::from_slice(&output.stdout).ok()
 }
 
 fn status_path() -> PathBuf {
@@ -138,7 +139,8 @@ impl Ping {
     /// Sends the signal; `None` if the kernel refuses it.
     pub fn send() -> Option<Ping> {
         let before = stamp(&status_path());
-        sys::signal::queue(1, libc::SIGUSR1, QUIET_STATUS).ok().map(|()| Ping(before))
+        sys::signal::queue(1, libc::SIGUSR1, QUIET_STATUS).ok()?;
+        Some(Ping(before))
     }
 
     /// Whether PID 1 has answered by now.

@@ -14,6 +14,8 @@ pub use sys::socket::address::{addresses, source};
 /// Addresses reserved for documentation (RFC 5737, RFC 3849). Only a default route leads to them.
 const DEFAULT_ROUTE_PROBE: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1));
 const DEFAULT_ROUTE_PROBE_V6: IpAddr = IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0xffff, 0, 0, 0, 0, 1));
+/// The lookup of a route needs a port. This is that of the discard service.
+const PROBE_PORT: u16 = 9;
 
 /// The address label of the virtual IP. [`addresses`] returns the label in place of the interface's name. No interface
 /// has this name, since it contains a colon.
@@ -38,14 +40,18 @@ pub fn own() -> Vec<IpAddr> {
 /// Never an address of the mesh.
 pub fn announced(targets: &[SocketAddr], interface: &str, subnet: Subnet) -> Option<IpAddr> {
     let addresses = addresses();
-    let any = interface_addresses(&addresses, interface).filter(|address| !transient().contains(address));
-    choose(routes(targets).chain(unrouted(Lans::Included)).chain(any), &addresses, interface, subnet)
+    let last_resort = interface_addresses(&addresses, interface).filter(|address| !transient().contains(address));
+    let candidates = routes(targets).chain(unrouted(Lans::Included)).chain(last_resort);
+    choose(candidates, &addresses, interface, subnet)
 }
 
-/// Like [`announced`], for a running host. It falls back to the source address of a route to one of `others`, and never
-/// to the address of just any interface: while the uplink lacks an address for a moment, that could be a container
-/// bridge, which no other host reaches. If the node `searches` its LANs for peers, an address on a LAN needs no route,
-/// since the other nodes may have moved with this one.
+/// Like [`announced`], for a running host, with these differences:
+///
+/// - The source address of a route to one of `others` is a candidate, too.
+/// - An address on a LAN without a route counts only if the node `searches` its LANs for peers: the other nodes may
+///   have moved with this one.
+/// - The address of just any interface never counts. While the uplink lacks an address for a moment, that could be a
+///   container bridge, which no other host reaches.
 pub fn routed(
     targets: &[SocketAddr],
     others: impl Iterator<Item = SocketAddr>,
@@ -95,7 +101,7 @@ pub fn has_dual_stack_sockets() -> bool {
 
 /// The source addresses of the routes to `targets`, then of the default route of IPv4.
 fn routes(targets: &[SocketAddr]) -> impl Iterator<Item = IpAddr> {
-    targets.iter().copied().chain([SocketAddr::new(DEFAULT_ROUTE_PROBE, 9)]).filter_map(source)
+    targets.iter().copied().chain([SocketAddr::new(DEFAULT_ROUTE_PROBE, PROBE_PORT)]).filter_map(source)
 }
 
 /// Whether the addresses on LANs are among the candidates.
@@ -110,8 +116,10 @@ enum Lans {
 fn unrouted(lans: Lans) -> impl Iterator<Item = IpAddr> {
     std::iter::once_with(move || {
         let on_lans = if lans == Lans::Included { stable_lan_addresses() } else { Vec::new() };
-        let (v4, v6): (Vec<_>, Vec<_>) = on_lans.into_iter().partition(IpAddr::is_ipv4);
-        v4.into_iter().chain(source(SocketAddr::new(DEFAULT_ROUTE_PROBE_V6, 9))).chain(v6)
+        let mut candidates: Vec<IpAddr> = on_lans.iter().copied().filter(IpAddr::is_ipv4).collect();
+        candidates.extend(source(SocketAddr::new(DEFAULT_ROUTE_PROBE_V6, PROBE_PORT)));
+        candidates.extend(on_lans.into_iter().filter(IpAddr::is_ipv6));
+        candidates
     })
     .flatten()
 }

@@ -204,9 +204,10 @@ fn write(
     ignore_missing(fs::remove_file(&temp_path))?;
 
     let mode = if secret { 0o600 } else { 0o644 };
-    let written = write_temp(&temp_path, bytes, mode, is_persistent)
-        .and_then(|()| move_into_place(&temp_path))
-        .and_then(|()| if is_persistent { File::open(parent(path))?.sync_all() } else { Ok(()) });
+    let mut written = write_temp(&temp_path, bytes, mode, is_persistent).and_then(|()| move_into_place(&temp_path));
+    if written.is_ok() && is_persistent {
+        written = sync_directory(parent(path));
+    }
 
     if written.is_err() {
         // Reports the first error, not one of the removal.
@@ -225,6 +226,10 @@ fn write_temp(temp_path: &Path, bytes: &[u8], mode: u32, is_persistent: bool) ->
         file.sync_all()?;
     }
     Ok(())
+}
+
+fn sync_directory(directory: &Path) -> io::Result<()> {
+    File::open(directory)?.sync_all()
 }
 
 fn create_temp(temp_path: &Path, mode: u32) -> io::Result<File> {
@@ -251,8 +256,8 @@ fn is_temp(entry: &fs::DirEntry, name: &str) -> bool {
 }
 
 fn is_stale(entry: &fs::DirEntry) -> bool {
-    let written = entry.metadata().and_then(|known| known.modified());
-    written.is_ok_and(|written| written.elapsed().is_ok_and(|age| age > STALE_TEMP_AGE))
+    let Ok(written) = entry.metadata().and_then(|metadata| metadata.modified()) else { return false };
+    written.elapsed().is_ok_and(|age| age > STALE_TEMP_AGE)
 }
 
 fn parent(path: &Path) -> &Path {
@@ -345,7 +350,9 @@ mod tests {
 
         replace(&path, "one", true, Location::State).unwrap();
 
-        assert_eq!([&old, &new, &other].map(|file| file.exists()), [false, true, true]);
+        assert!(!old.exists());
+        assert!(new.exists());
+        assert!(other.exists());
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use std::future::pending;
 use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStrExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use log::warn;
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
@@ -24,16 +24,11 @@ impl FileWatch {
         let opened = open_inotify();
 
         for path in files {
-            // Serf writes its keyring in place. Our programs replace their files.
-            let flags = AddWatchFlags::IN_CLOSE_WRITE | AddWatchFlags::IN_MOVED_TO;
-            let error = match (&opened, path.parent()) {
-                (Ok((inotify, _)), Some(directory)) => {
-                    inotify.add_watch(directory, flags).err().map(|errno| errno.to_string())
-                }
-                (Ok(_), None) => None,
-                (Err(error), _) => Some(error.to_string()),
+            let watched = match &opened {
+                Ok((inotify, _)) => watch_parent(inotify, path).map_err(|errno| errno.to_string()),
+                Err(error) => Err(error.to_string()),
             };
-            if let Some(error) = error {
+            if let Err(error) = watched {
                 warn!("unable to watch {}: {error}; polling instead", path.display());
             }
         }
@@ -55,6 +50,13 @@ impl FileWatch {
         }
         pending().await
     }
+}
+
+fn watch_parent(inotify: &Inotify, file: &Path) -> nix::Result<()> {
+    let Some(directory) = file.parent() else { return Ok(()) };
+    // Serf writes its keyring in place. Our programs replace their files.
+    inotify.add_watch(directory, AddWatchFlags::IN_CLOSE_WRITE | AddWatchFlags::IN_MOVED_TO)?;
+    Ok(())
 }
 
 /// Opens an inotify instance, and a second descriptor of it for tokio to read.

@@ -1,4 +1,5 @@
-//! Downloads an upgrade file or k3s by http or https. No error contains a URL, since even that of a redirect may have a token.
+//! Downloads an upgrade file or k3s by http or https. No error contains a URL, since even that of a redirect may have a
+//! token.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
@@ -7,9 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rustls::CertificateError;
-use ureq::config::RedirectAuthHeaders;
+use ureq::config::{Config, RedirectAuthHeaders};
 use ureq::tls::{Certificate, PemItem, RootCerts, TlsConfig, parse_pem};
-use ureq::{Agent, Error};
+use ureq::{Agent, Error, Proxy};
 
 use super::proxy::{self, PROXY_ADVICE, ProxyError};
 use super::resume::{Broken, DOWNLOAD_TIMEOUT, Download, MAX_FILE_BYTES};
@@ -50,8 +51,10 @@ pub fn download(paths: &Paths, url: &str, route: Route, progress: &mut dyn FnMut
     loop {
         progress(Transfer { stage: Stage::Download, done, total });
         let count = read(&mut buffer)?;
-        let Some(chunk) = buffer.get(..count).filter(|chunk| !chunk.is_empty()) else { return Ok(file) };
-        file.write_all(chunk).map_err(unwritable)?;
+        if count == 0 {
+            return Ok(file);
+        }
+        file.write_all(&buffer[..count]).map_err(unwritable)?;
         done += count as u64;
     }
 }
@@ -89,22 +92,22 @@ pub(super) fn agent(paths: &Paths, is_https: bool, route: Route) -> base::Result
         .unversioned_rustls_crypto_provider(Arc::new(provider))
         .build();
 
-    let configure = move |proxy| {
-        Agent::config_builder()
-            .tls_config(tls.clone())
-            .https_only(is_https)
-            .proxy(proxy)
-            .max_idle_connections(0)
-            .redirect_auth_headers(RedirectAuthHeaders::SameHost)
-            .user_agent(concat!("node-agent/", env!("CARGO_PKG_VERSION")))
-            .timeout_resolve(Some(STALL_TIMEOUT))
-            .timeout_connect(Some(if route == Route::Peer { PEER_CONNECT_TIMEOUT } else { STALL_TIMEOUT }))
-            .timeout_per_read(Some(STALL_TIMEOUT))
-            .build()
-    };
-
     let proxies = if route == Route::Environment { proxies(paths) } else { Proxies::default() };
-    Ok(proxy::agent(proxies, configure))
+    Ok(proxy::agent(proxies, move |proxy| client_config(tls.clone(), is_https, route, proxy)))
+}
+
+fn client_config(tls: TlsConfig, is_https: bool, route: Route, proxy: Option<Proxy>) -> Config {
+    Agent::config_builder()
+        .tls_config(tls)
+        .https_only(is_https)
+        .proxy(proxy)
+        .max_idle_connections(0)
+        .redirect_auth_headers(RedirectAuthHeaders::SameHost)
+        .user_agent(concat!("node-agent/", env!("CARGO_PKG_VERSION")))
+        .timeout_resolve(Some(STALL_TIMEOUT))
+        .timeout_connect(Some(if route == Route::Peer { PEER_CONNECT_TIMEOUT } else { STALL_TIMEOUT }))
+        .timeout_per_read(Some(STALL_TIMEOUT))
+        .build()
 }
 
 /// Whether [`Route::Environment`] leads to `url` through a proxy.

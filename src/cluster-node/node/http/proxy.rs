@@ -115,7 +115,8 @@ fn with_credentials(proxy: &Url) -> String {
     let Some(credentials) = &proxy.credentials else { return proxy.location.clone() };
     // Percent-encodes every byte, except the first colon, which separates user and password.
     let encoded: String = credentials.iter().map(|byte| format!("%{byte:02X}")).collect();
-    proxy.location.replacen("://", &format!("://{}@", encoded.replacen("%3A", ":", 1)), 1)
+    let user_and_password = encoded.replacen("%3A", ":", 1);
+    proxy.location.replacen("://", &format!("://{user_and_password}@"), 1)
 }
 
 /// A copy of `details` with which the proxy itself is reached directly.
@@ -167,9 +168,11 @@ impl Transport for Forwarded {
 
         // Replaces the rest of the request line, after the method, by `after_method`.
         let output = self.inner.buffers().output();
+        let method = output.iter().take(amount).take_while(|byte| **byte != b' ');
         let headers = output.iter().take(amount).skip_while(|byte| **byte != b'\n').skip(1);
-        let method = output.iter().take(amount).copied().take_while(|byte| *byte != b' ');
-        let request: Vec<u8> = method.chain(after_method.bytes()).chain(headers.copied()).collect();
+        let mut request: Vec<u8> = method.copied().collect();
+        request.extend(after_method.bytes());
+        request.extend(headers);
 
         output.get_mut(..request.len()).ok_or(Error::BadUri(String::new()))?.copy_from_slice(&request);
         self.inner.transmit_output(request.len(), timeout)

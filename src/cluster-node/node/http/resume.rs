@@ -62,7 +62,7 @@ impl Request {
     }
 
     /// Like [`Request::send`], but waits for the end of an outage.
-    fn repeat(&self, offset: u64) -> Result<Response<Body>, Error> {
+    fn send_with_retries(&self, offset: u64) -> Result<Response<Body>, Error> {
         let began = Instant::now();
         loop {
             match self.send(offset) {
@@ -139,12 +139,14 @@ impl Download {
     /// their ETags. The caller verifies the content.
     fn resume(&mut self) -> Result<(), Broken> {
         info!("the download was interrupted after {} bytes; resuming it", self.done);
-        let response = self.request.repeat(self.done)?;
+        let response = self.request.send_with_retries(self.done)?;
         let (start, total) = match response.status() {
             StatusCode::PARTIAL_CONTENT => content_range(&response).ok_or(Broken::Changed)?,
             _ => (0, response.body().content_length()),
         };
-        if total.zip(self.total).is_some_and(|(now, before)| now != before) {
+        if let (Some(now), Some(before)) = (total, self.total)
+            && now != before
+        {
             return Err(Broken::Changed);
         }
         self.repeated = self.done.checked_sub(start).ok_or(Broken::Changed)?;

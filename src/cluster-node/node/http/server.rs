@@ -53,7 +53,11 @@ fn answer(mut client: &TcpStream, find: impl Fn(&str, IpAddr) -> Option<File>) -
     let mut request = BufReader::new(client.take(MAX_REQUEST_BYTES)).lines();
     let first = request.next().transpose()?.unwrap_or_default();
     // Skips the headers.
-    while request.next().transpose()?.is_some_and(|line| !line.is_empty()) {}
+    for header in request {
+        if header?.is_empty() {
+            break;
+        }
+    }
 
     let path = first.split(' ').nth(1).unwrap_or_default();
     let Some(mut file) = find(path, client.peer_addr()?.ip()) else {

@@ -30,13 +30,7 @@ fn read(paths: &Paths) -> Option<DataPartition> {
     let device = data.find_map(|line| line.source()?.strip_prefix("/dev/"));
     let errors = device.and_then(|name| read_text(&format!("/sys/fs/ext4/{name}/errors_count")).trim().parse().ok());
 
-    // Finds the partition below the device. A machine that makes backups mounts a device-mapper device, which stays
-    // when its disk is gone. The partition's name is then empty.
-    let partition = device.map(|name| match files::entries(path(&format!("/sys/class/block/{name}/slaves"))).next() {
-        Some(below) => below.file_name().to_string_lossy().into_owned(),
-        None if name.starts_with("dm-") => String::new(),
-        None => name.to_owned(),
-    });
+    let partition = device.map(|name| partition_below(paths, name));
 
     let stats = statvfs(&path("/var")).ok();
     Some(DataPartition {
@@ -47,6 +41,17 @@ fn read(paths: &Paths) -> Option<DataPartition> {
         has_lost_files: fs::read_dir(path("/var/lost+found")).is_ok_and(|mut files| files.next().is_some()),
         has_mesh_address: paths.address_json().exists(),
     })
+}
+
+/// The name of the partition that holds the mounted `device`. A machine that makes backups mounts a device-mapper
+/// device, which stays when its disk is gone. The name is then empty.
+fn partition_below(paths: &Paths, device: &str) -> String {
+    let slaves = paths.resolve(Path::new(&format!("/sys/class/block/{device}/slaves")));
+    match files::entries(slaves).next() {
+        Some(below) => below.file_name().to_string_lossy().into_owned(),
+        None if device.starts_with("dm-") => String::new(),
+        None => device.to_owned(),
+    }
 }
 
 #[cfg(test)]
@@ -98,8 +103,8 @@ mod tests {
         let paths = Paths::new(root.clone());
         for trace in [paths.address_json(), root.join("var/lost+found/#12")] {
             fs::write(&trace, "").unwrap();
-            assert_eq!(lost_identity(&paths), None, "a container");
-            assert_eq!(trouble(&paths), None, "a container");
+            assert_eq!(lost_identity(&paths), None, "a node without a status document is a container");
+            assert_eq!(trouble(&paths), None, "a node without a status document is a container");
             appliance_status::update(&paths, |_| {}).unwrap();
             assert!(lost_identity(&paths).is_some_and(|text| text.contains("used before")));
             fs::remove_file(trace).unwrap();

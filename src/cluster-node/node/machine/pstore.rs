@@ -34,15 +34,21 @@ pub fn empty(paths: &Paths) {
 /// and [`ARCHIVE`] are used only if they are newer than `since`.
 pub(crate) fn kernel_log(paths: &Paths, since: Option<SystemTime>) -> String {
     let records_in = |directory: &str| records(&paths.resolve(Path::new(directory)), 2);
-    // Without `since`, every record with a readable mtime is recent: `Some` is greater than `None`.
-    let is_recent = |record: &DirEntry| record.metadata().and_then(|file| file.modified()).ok() > since;
-    let all = [MOUNT_POINT, ARCHIVE].into_iter().flat_map(records_in).filter(is_recent).chain(records_in(MOVED));
+    let mut all = records_in(MOUNT_POINT);
+    all.extend(records_in(ARCHIVE));
+    all.retain(|record| is_newer(record, since));
+    all.extend(records_in(MOVED));
 
-    let contents = all.filter_map(|record| files::read_bytes(&record.path()).ok()?);
+    let contents = all.iter().filter_map(|record| files::read_bytes(&record.path()).ok()?);
     let mut parts: Vec<String> = contents.map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).collect();
     parts.retain(|part| position(part).is_some());
     parts.sort_by_key(|part| position(part));
     parts.join("\n")
+}
+
+fn is_newer(record: &DirEntry, since: Option<SystemTime>) -> bool {
+    let Ok(modified) = record.metadata().and_then(|file| file.modified()) else { return false };
+    since.is_none_or(|since| modified > since)
 }
 
 /// The `dmesg-*` files in `directory`, and in up to `depth` levels of subdirectories.
@@ -86,7 +92,8 @@ mod tests {
         // Each record has a header and one line. This joins those lines, without the headers.
         let lines = |since| kernel_log(&paths, Some(since)).lines().skip(1).step_by(2).collect::<String>();
         let later = SystemTime::now() + Duration::from_secs(60);
-        assert_eq!([lines(SystemTime::UNIX_EPOCH), lines(later)], ["abc", ""]);
+        assert_eq!(lines(SystemTime::UNIX_EPOCH), "abc");
+        assert_eq!(lines(later), "");
 
         empty(&paths);
         assert_eq!(lines(later), "bc");

@@ -82,8 +82,8 @@ pub fn update_ledger(paths: &Paths, change: impl FnOnce(&mut OwnLedger)) -> io::
 /// Records that this machine rolls back from `version`. The agent tells the other nodes.
 pub fn record_rollback(paths: &Paths, version: &Version) {
     // The mtime of the baseline identifies the trial, if the baseline belongs to this version.
-    let baseline = stored_baseline(paths).filter(|baseline| baseline.version == version.to_string());
-    let trial_file = if baseline.is_some() { paths.trial().metadata().ok() } else { None };
+    let has_baseline = stored_baseline(paths).is_some_and(|baseline| baseline.version == version.to_string());
+    let trial_file = if has_baseline { paths.trial().metadata().ok() } else { None };
     let trial = trial_file.map(|file| file.mtime().unsigned_abs());
 
     let recorded = update_ledger(paths, |own| {

@@ -165,7 +165,7 @@ impl Client {
     }
 
     /// Sends a request that is answered several times. The later answers are stored as events.
-    async fn follow(&mut self, command: &str, fields: &mut [(&str, &dyn Pack)]) -> Result<(), Error> {
+    async fn open_stream(&mut self, command: &str, fields: &mut [(&str, &dyn Pack)]) -> Result<(), Error> {
         self.events = Some(VecDeque::new());
         self.subscription = Subscription::Asked(self.seq + 1);
         self.ask(command, fields).await
@@ -174,12 +174,12 @@ impl Client {
     /// Subscribes to queries with these names, for [`Client::question`].
     pub async fn offer(&mut self, names: &[&str]) -> Result<(), Error> {
         let types: Vec<String> = names.iter().map(|name| format!("query:{name}")).collect();
-        self.follow("stream", &mut [("Type", &types.join(","))]).await
+        self.open_stream("stream", &mut [("Type", &types.join(","))]).await
     }
 
     /// Subscribes to the direct requests of other nodes, for [`Client::question`]. Only `gossipd` supports this.
     pub async fn take_direct_requests(&mut self) -> Result<(), Error> {
-        self.follow("direct", &mut []).await
+        self.open_stream("direct", &mut []).await
     }
 
     /// Waits for the next query. If the future is dropped, no query is lost.
@@ -219,7 +219,7 @@ impl Client {
             ("Timeout", &limit),
         ];
 
-        self.follow("query", fields).await?;
+        self.open_stream("query", fields).await?;
         let answer = async {
             loop {
                 let Reply { kind, payload } = self.event().await?;
@@ -332,7 +332,8 @@ impl Client {
     /// Waits for the next event. If the future is dropped, no event is lost.
     pub async fn next_event(&mut self) -> Result<(), Error> {
         loop {
-            if std::mem::take(&mut self.has_event) {
+            if self.has_event {
+                self.has_event = false;
                 return Ok(());
             }
             match self.parse_next(true)? {
@@ -438,11 +439,11 @@ impl Problems {
     /// Connects as [`Client::connect`] does, and subscribes. The recent problems arrive first.
     pub async fn subscribe(address: &str, password: &str) -> Result<Problems, Error> {
         let mut client = Client::connect(address, password).await?;
-        match client.follow("problems", &mut []).await {
+        match client.open_stream("problems", &mut []).await {
             Err(error) if error.is_unsupported() => {
                 // Gossip closes the connection after an unknown request.
                 let mut client = Client::connect(address, password).await?;
-                client.follow("monitor", &mut [("LogLevel", &"WARN")]).await?;
+                client.open_stream("monitor", &mut [("LogLevel", &"WARN")]).await?;
                 Ok(Problems { client, from_log: true })
             }
             result => result.map(|()| Problems { client, from_log: false }),

@@ -74,7 +74,7 @@ impl Follower {
         if let Some(name) = config.discovery.advertised_name() {
             let known = config.discovery.advertised_address();
             let subnet = config.networking.subnet;
-            tokio::spawn(follow(name.to_owned(), known, subnet, sender));
+            tokio::spawn(repeat_lookups(name.to_owned(), known, subnet, sender));
         }
         Follower { lookups, warning: None }
     }
@@ -96,7 +96,12 @@ impl Follower {
     }
 }
 
-async fn follow(name: String, mut known: Option<IpAddr>, subnet: Subnet, lookups: watch::Sender<Option<Lookup>>) {
+async fn repeat_lookups(
+    name: String,
+    mut known: Option<IpAddr>,
+    subnet: Subnet,
+    lookups: watch::Sender<Option<Lookup>>,
+) {
     while !lookups.is_closed() {
         let name = name.clone();
         if let Ok(lookup) = spawn_blocking(move || look_up(&name, known, subnet)).await {

@@ -37,11 +37,13 @@ fn owner(stored: &Stored) -> Owner {
 /// The settings without the URLs of a former cluster, and the finding if there is such a URL.
 pub fn usable(paths: &Paths, config: &Config) -> (Alerts, Option<Finding>) {
     let (alerts, finding) = of_this_cluster(paths, config.alerts());
+    if finding.is_some() || !config.has_placeholder_for_alerts() {
+        return (alerts, finding);
+    }
+
     let key = "no-alert-is-sent-because-alerts.url-has-the-placeholder-of-the-example";
     let text = "no alert is sent, because alerts.url has the placeholder of the example";
-    let placeholder =
-        config.has_placeholder_for_alerts().then(|| Finding::warning(Kind::Alerts, key, text, "write your own URL"));
-    (alerts, finding.or(placeholder))
+    (alerts, Some(Finding::warning(Kind::Alerts, key, text, "write your own URL")))
 }
 
 /// Removes the URLs of a former cluster from `alerts`, and returns a finding if there was one.

@@ -84,7 +84,13 @@ pub fn effective(paths: &Paths, mut file: NodeYaml) -> Result<(NodeYaml, Vec<Cha
 
 /// For a caller that continues without the configuration: logs the error, unless this process has just logged the same.
 pub fn or_warn<T>(loaded: Result<T, Failure>) -> Option<T> {
-    loaded.map_err(warn_unless_repeated).ok()
+    match loaded {
+        Ok(value) => Some(value),
+        Err(failure) => {
+            warn_unless_repeated(failure);
+            None
+        }
+    }
 }
 
 fn warn_unless_repeated(failure: Failure) {

@@ -66,7 +66,7 @@ mod tests {
     use crate::Paths;
     use mesh::{Expelled, Expulsion, Identity};
 
-    fn one(seed: u8) -> Expulsion {
+    fn expulsion(seed: u8) -> Expulsion {
         let identity = Identity::from_seed(&[seed; 32]);
         let node_id = identity.node_id().clone();
         let key = identity.wireguard_key();
@@ -74,7 +74,7 @@ mod tests {
     }
 
     fn all(seeds: &[u8]) -> Expelled {
-        Expelled::parse(&seeds.iter().map(|seed| format!("{}\n", one(*seed))).collect::<String>()).0
+        Expelled::parse(&seeds.iter().map(|seed| format!("{}\n", expulsion(*seed))).collect::<String>()).0
     }
 
     #[test]
@@ -90,7 +90,7 @@ mod tests {
 
         write(&paths, &all(&[4, 3])).unwrap();
 
-        let expected = format!("{}\na line of a person\n{}\n", one(3), one(4));
+        let expected = format!("{}\na line of a person\n{}\n", expulsion(3), expulsion(4));
         assert_eq!(std::fs::read_to_string(paths.expelled()).unwrap(), expected);
         assert_eq!(Reader::new(&paths).read(), Some(all(&[3, 4])));
     }

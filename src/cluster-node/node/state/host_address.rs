@@ -14,11 +14,18 @@ const MAX_COMPARED_ROUTES: usize = 32;
 /// The address at which other nodes can reach this node: configured, bound by gossip, or detected. `None` if no
 /// interface has one yet.
 pub fn reachable(config: &Config, subnet: Subnet) -> Option<IpAddr> {
-    let advertise = config.discovery.advertised_address();
-    // Gossip listens on this address only.
-    let bind = Some(config.discovery.bind_addr).filter(|bind: &IpAddr| !bind.is_unspecified() && !bind.is_loopback());
-    let found = || underlay::announced(&peers(config), &config.networking.interface, subnet);
-    advertise.into_iter().chain(bind).find(|address| !subnet.contains(*address)).or_else(found)
+    if let Some(advertised) = config.discovery.advertised_address()
+        && !subnet.contains(advertised)
+    {
+        return Some(advertised);
+    }
+
+    let bind = config.discovery.bind_addr;
+    if !bind.is_unspecified() && !bind.is_loopback() && !subnet.contains(bind) {
+        // Gossip listens on this address only.
+        return Some(bind);
+    }
+    underlay::announced(&peers(config), &config.networking.interface, subnet)
 }
 
 /// Like [`reachable`], for a running node whose host may have moved to another network. `None` while no route leads to
@@ -57,10 +64,12 @@ pub fn better(config: &Config, subnet: Subnet, own: &str, members: &[Member], la
             // There is no default route and no route to a join target. The node then keeps its address if any address
             // of any member is reached from it. Otherwise two nodes that share two networks would switch between them
             // for ever.
-            let mut hosts =
-                others.flat_map(|member| [member.addr].into_iter().chain(other_addresses::read(&member.tags, subnet)));
-            if hosts.any(|host| source_towards(host) == Some(shown)) {
-                return None;
+            for member in others {
+                let mut hosts = vec![member.addr];
+                hosts.extend(other_addresses::read(&member.tags, subnet));
+                if hosts.into_iter().any(|host| source_towards(host) == Some(shown)) {
+                    return None;
+                }
             }
             candidate
         }
@@ -75,7 +84,9 @@ pub fn peers(config: &Config) -> Vec<SocketAddr> {
     let mut targets: Vec<_> = targets.filter(|at| can_send_to(config, at.ip())).collect();
     // Puts IPv4 first if gossip is bound to IPv4: nodes of older versions reach only an IPv4 address, unless they are
     // bound to IPv6.
-    targets.sort_by_key(|at| at.is_ipv6() && config.discovery.bind_addr.is_ipv4());
+    if config.discovery.bind_addr.is_ipv4() {
+        targets.sort_by_key(SocketAddr::is_ipv6);
+    }
     targets
 }
 

@@ -41,14 +41,17 @@ impl HostsFile {
 
     /// Logs an error, unless it is the same as the last one.
     fn log_error(&mut self, done: io::Result<()>) {
-        let last_error = done.err().map(|error| error.to_string()).unwrap_or_default();
-        if last_error != self.last_error && !last_error.is_empty() {
+        let message = match done {
+            Ok(()) => String::new(),
+            Err(error) => error.to_string(),
+        };
+        if message != self.last_error && !message.is_empty() {
             warn!(
-                "unable to keep the names of the mesh in /etc/hosts: {last_error}; NAME.mesh is not found; everything \
+                "unable to keep the names of the mesh in /etc/hosts: {message}; NAME.mesh is not found; everything \
                  else works"
             );
         }
-        self.last_error = last_error;
+        self.last_error = message;
     }
 }
 

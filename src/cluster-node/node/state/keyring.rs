@@ -45,7 +45,6 @@ fn keys(path: &Path) -> Result<Option<Vec<Zeroizing<Vec<u8>>>>, Failure> {
 /// Reads the file. Retries while the file is incomplete because gossip is rewriting it.
 fn read_whole(path: &Path) -> std::io::Result<Option<Zeroizing<String>>> {
     let began = Instant::now();
-    let is_recent = |time: SystemTime| !time.elapsed().is_ok_and(|age| age > REWRITE_TIMEOUT);
     loop {
         let text = files::read(path)?;
         // A truncation between two reads leaves the start of the file.
@@ -57,6 +56,12 @@ fn read_whole(path: &Path) -> std::io::Result<Option<Zeroizing<String>>> {
         }
         std::thread::sleep(REWRITE_POLL_INTERVAL);
     }
+}
+
+fn is_recent(modified: SystemTime) -> bool {
+    // A time in the future has the age zero.
+    let age = modified.elapsed().unwrap_or_default();
+    age <= REWRITE_TIMEOUT
 }
 
 /// Parses the content of the file. The error never contains a value, which may be a key.
@@ -99,8 +104,8 @@ pub fn ensure(paths: &Paths, config: &Config, made_of: Option<String>) -> Result
         return Ok(None);
     }
 
-    // The first valid key of the keyring, or else the configured key.
-    let primary = held_keys.iter().flatten().chain([&key]).find_map(|key| Secret::new(key));
+    let first_held = held_keys.iter().flatten().find_map(|held| Secret::new(held));
+    let primary = first_held.or_else(|| Secret::new(&key));
     let mut stored = match primary {
         Some(primary) => membership_file::load(&paths.membership(), &primary)?,
         None => None,
@@ -252,7 +257,7 @@ mod tests {
         let text = serde_json::to_string(&keys.iter().map(|key| STANDARD.encode(key)).collect::<Vec<_>>()).unwrap();
         let read = parse(&text).unwrap();
         assert_eq!(keyring(&read), Keyring::new(keys.iter().take(4).map(<[u8; 32]>::as_slice)));
-        assert_eq!(read.len(), 5, "a key that was just added is known, too");
+        assert_eq!(read.len(), 5, "the parser itself keeps all keys");
     }
 
     #[test]

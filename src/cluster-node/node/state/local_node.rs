@@ -111,10 +111,10 @@ impl Node {
     ) -> Result<Node, Failure> {
         let subnet = config.networking.subnet;
         // A file of an older version has no first generation, so its record counts as the first.
-        let first = stored
-            .as_ref()
-            .filter(|stored| stored.name == name)
-            .map(|stored| stored.first.unwrap_or(stored.generation));
+        let first = match &stored {
+            Some(stored) if stored.name == name => Some(stored.first.unwrap_or(stored.generation)),
+            _ => None,
+        };
         let (attempt, settled) = match stored.as_ref().filter(|stored| stored.subnet == subnet.to_string()) {
             // Under another name the other nodes treat this as another node, possibly one with a copied disk.
             Some(stored) => (stored.attempt, stored.settled && stored.name == name),
@@ -177,7 +177,9 @@ impl Node {
     pub fn store(&self, paths: &Paths) -> std::io::Result<()> {
         let path = paths.address_json();
         let text = serde_json::to_string_pretty(&self.stored_state())? + "\n";
-        if files::read(&path).is_ok_and(|stored| stored.is_some_and(|stored| *stored == text)) {
+        if let Ok(Some(stored)) = files::read(&path)
+            && *stored == text
+        {
             return Ok(());
         }
 
@@ -271,13 +273,17 @@ impl Node {
 
     /// The IPv6 address in the mesh; `None` if `networking.ipv6` is false.
     pub fn ula(&self) -> Option<Ipv6Addr> {
-        (self.config.networking.ipv6 != Some(false)).then(|| ula::address(self.identity.node_id(), self.subnet))
+        if self.config.networking.ipv6 == Some(false) {
+            return None;
+        }
+        Some(ula::address(self.identity.node_id(), self.subnet))
     }
 }
 
 /// The fingerprint of the configured key from which the keyring was made, according to address.json.
 pub fn keyring_source(paths: &Paths) -> Option<String> {
-    Some(ADDRESS_FILE.intact(paths)?.configured).filter(|configured| !configured.is_empty())
+    let configured = ADDRESS_FILE.intact(paths)?.configured;
+    if configured.is_empty() { None } else { Some(configured) }
 }
 
 /// Gives up the claim to this node's address when it leaves the cluster, so that another node can take it.

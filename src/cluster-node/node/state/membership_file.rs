@@ -1,7 +1,7 @@
 //! Reads and writes `/var/lib/cluster-os/membership.json`, and sets it aside when the node gets another cluster's key.
 
 use std::fs;
-use std::io::{self, ErrorKind};
+use std::io;
 use std::path::Path;
 
 use log::warn;
@@ -24,7 +24,8 @@ pub fn load(path: &Path, primary: &Secret) -> Result<Option<Stored>, Failure> {
     let (stored, damage) = Stored::load(&bytes, primary);
     if let Some(cause) = damage {
         let copy = path.with_extension("damaged");
-        let kept = fs::copy(path, &copy).map(|_| format!("; {} is a copy", copy.display())).unwrap_or_default();
+        let is_copied = fs::copy(path, &copy).is_ok();
+        let kept = if is_copied { format!("; {} is a copy", copy.display()) } else { String::new() };
         warn!("{} is damaged: {cause}; this node fetches the lost statements from the others{kept}", path.display());
     }
     Ok(Some(stored))
@@ -80,5 +81,5 @@ pub fn restore(paths: &Paths) -> Result<(), Failure> {
 }
 
 fn remove(path: &Path) -> io::Result<()> {
-    fs::remove_file(path).or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })
+    files::ignore_missing(fs::remove_file(path))
 }

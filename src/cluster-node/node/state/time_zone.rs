@@ -26,14 +26,16 @@ fn read(paths: &Paths, file: &Path) -> Option<Zone> {
 
 /// The file of a zone; `None` if the image has none of that name.
 fn file_of(paths: &Paths, name: &str) -> Option<PathBuf> {
-    Some(Path::new(DIRECTORY).join(name)).filter(|file| read(paths, file).is_some())
+    let file = Path::new(DIRECTORY).join(name);
+    let is_zone = read(paths, &file).is_some();
+    is_zone.then_some(file)
 }
 
 /// Links the zone of `config`, or else UTC.
 pub fn link(paths: &Paths, config: &Config) -> io::Result<()> {
     let link = paths.resolve(Path::new(LOCAL_TIME));
-    let file = config.time_zone().and_then(|name| file_of(paths, &name)).or_else(|| file_of(paths, DEFAULT));
-    let Some(file) = file else { return Ok(()) };
+    let configured = config.time_zone().and_then(|name| file_of(paths, &name));
+    let Some(file) = configured.or_else(|| file_of(paths, DEFAULT)) else { return Ok(()) };
     if fs::read_link(&link).is_ok_and(|target| target == file) {
         return Ok(());
     }
@@ -46,7 +48,10 @@ pub fn link(paths: &Paths, config: &Config) -> io::Result<()> {
 
 /// The message, with a remedy, if `config` names a zone that the image lacks.
 fn unknown(paths: &Paths, config: &Config) -> Option<String> {
-    let name = config.time_zone().filter(|name| file_of(paths, name).is_none())?;
+    let name = config.time_zone()?;
+    if file_of(paths, &name).is_some() {
+        return None;
+    }
     Some(format!("{KEY}: this image has no zone {name}; write the name of a file in {DIRECTORY}, such as Asia/Tokyo"))
 }
 
