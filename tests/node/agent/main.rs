@@ -381,8 +381,8 @@ fn another_configured_key_makes_the_keyring_anew_and_damage_does_not() {
     }
 
     // The keyring is also kept if the configured key is listed beyond the maximum number of keys in use.
-    let four_other_keys = ["B", "C", "D", "E"].into_iter().map(key_of);
-    let five = four_other_keys.chain([KEY.to_owned()]).map(|key| format!("\"{key}\"")).collect::<Vec<_>>().join(", ");
+    let keys = [key_of("B"), key_of("C"), key_of("D"), key_of("E"), KEY.to_owned()];
+    let five = keys.map(|key| format!("\"{key}\"")).join(", ");
     node.write(KEYRING, &format!("[{five}]"));
     let result = node.init(&[("CLUSTER_AUTH_KEY", KEY)]);
     assert_eq!(node.text(KEYRING), format!("[{five}]"), "{}", result.err);

@@ -42,7 +42,9 @@ fn section(program: &str, output: &str) -> String {
         };
         let (name, help) = help_line.split_once(' ').expect("a help and a type");
         let (_, kind) = type_line.rsplit_once(' ').expect("a help and a type");
+        // A sample has the form `name{label="value",label="value"} 1`.
         let labels = sample.split(['{', ',']).filter_map(|label| Some(format!("`{}`", label.split_once('=')?.0)));
+        // The quoted commands of a help text become code in Markdown.
         let help = help.replace(" '", " `").replace("' ", "` ");
         text += &format!("| `{name}` | {kind} | {} | {help} |\n", labels.collect::<Vec<_>>().join(", "));
     }

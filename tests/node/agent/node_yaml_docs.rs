@@ -21,9 +21,12 @@ fn child(path: &str, name: &str) -> String {
 /// The keys that the parser expects below `path`. They are read from its message about the unknown key `unheard`.
 fn known_keys(path: &str) -> Vec<String> {
     // The parser looks at the keys of a route only if it has `to`.
-    let probe = json!({"unheard": 1, "to": "10.7.0.0/16"});
-    // Nests the probe in one map for each part of `path`, from the inside out.
-    let file = path.rsplit('.').filter(|name| !name.is_empty()).fold(probe, |inner, name| json!({name: inner}));
+    let mut file = json!({"unheard": 1, "to": "10.7.0.0/16"});
+    // Nests these keys in one map for each part of `path`, from the inside out.
+    for name in path.rsplit('.').filter(|name| !name.is_empty()) {
+        file = json!({name: file});
+    }
+
     let mistakes = NodeYaml::parse(file.to_string().as_bytes()).mistakes;
     let Some(mistake) = mistakes.iter().find(|mistake| mistake.key == child(path, "unheard")) else { return vec![] };
     let text = joined(slice::from_ref(mistake));
@@ -77,7 +80,12 @@ fn the_page_has_every_key() {
 #[test]
 fn the_page_has_every_variable() {
     let keys = key_rows();
-    let listed = keys.iter().flat_map(|row| quoted(row[3]).into_iter().map(move |variable| (variable, key(row))));
+    let mut listed = Vec::new();
+    for row in &keys {
+        for variable in quoted(row[3]) {
+            listed.push((variable, key(row)));
+        }
+    }
     assert_same(listed, VARIABLES.map(|(variable, key)| (variable, key.to_owned())));
 
     let listed = rows(PAGE, "variable", "").into_iter().map(|row| row[0].trim_matches('`'));

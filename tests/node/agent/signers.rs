@@ -107,14 +107,15 @@ impl Keys {
     }
 
     /// The history after it has accepted `chain`, on a machine whose node.yaml has the key `a`. `None` if it refuses.
-    fn taken(&self, history: &History, chain: Chain) -> Option<History> {
+    fn after_accepting(&self, history: &History, chain: Chain) -> Option<History> {
         let mut history = history.clone();
-        history.accept(chain, &home(), self.file("a").as_bytes()).ok().map(|()| history)
+        history.accept(chain, &home(), self.file("a").as_bytes()).ok()?;
+        Some(history)
     }
 
     /// The history after `signer` has signed a version with the keys `listed`. `None` if the version is refused.
-    fn after(&self, history: &History, signer: char, listed: &str) -> Option<History> {
-        self.taken(history, self.next(history, signer, listed, false))
+    fn after_signing(&self, history: &History, signer: char, listed: &str) -> Option<History> {
+        self.after_accepting(history, self.next(history, signer, listed, false))
     }
 }
 
@@ -144,14 +145,14 @@ fn every_kind_of_key_signs_upgrades_and_versions_until_it_is_removed() {
         assert!(!is_accepted(&signature, "content", &keys.run("cat a.pub")));
 
         let none = History::default();
-        let both = keys.after(&none, 'a', "ab").expect(kind);
-        let replaced = keys.after(&both, 'b', "b").expect(kind);
-        assert!(keys.taken(&none, replaced.chain().clone()).is_some(), "a machine that was off: {kind}");
+        let both = keys.after_signing(&none, 'a', "ab").expect(kind);
+        let replaced = keys.after_signing(&both, 'b', "b").expect(kind);
+        assert!(keys.after_accepting(&none, replaced.chain().clone()).is_some(), "a machine that was off: {kind}");
 
-        let removed = keys.after(&both, 'a', "a").expect(kind);
+        let removed = keys.after_signing(&both, 'a', "a").expect(kind);
         let back = keys.next(&removed, 'b', "ab", false);
-        assert!(keys.taken(&removed, back.clone()).is_none(), "{kind}");
-        assert!(keys.taken(&both, back).is_none(), "{kind}");
+        assert!(keys.after_accepting(&removed, back.clone()).is_none(), "{kind}");
+        assert!(keys.after_accepting(&both, back).is_none(), "{kind}");
     }
 }
 
@@ -159,15 +160,15 @@ fn every_kind_of_key_signs_upgrades_and_versions_until_it_is_removed() {
 fn a_key_that_an_older_machine_has_listed_can_sign() {
     let Some(keys) = Keys::new("a_key_that_an_older_machine_has_listed", "ecdsa") else { return };
     let none = History::default();
-    let both = keys.taken(&none, keys.next(&none, 'a', "ab", true)).expect("the older statement");
-    assert!(keys.after(&both, 'b', "b").is_some());
+    let both = keys.after_accepting(&none, keys.next(&none, 'a', "ab", true)).expect("the older statement");
+    assert!(keys.after_signing(&both, 'b', "b").is_some());
 }
 
 #[test]
 fn lost_or_outdated_versions_bring_back_no_removed_key() {
     let Some(keys) = Keys::new("lost_or_outdated_versions", "ecdsa") else { return };
-    let first = keys.after(&History::default(), 'a', "ab").expect("a version");
-    let second = keys.after(&first, 'a', "a").expect("a version");
+    let first = keys.after_signing(&History::default(), 'a', "ab").expect("a version");
+    let second = keys.after_signing(&first, 'a', "a").expect("a version");
     let own = State::booted_from(keys.file("ab").as_bytes(), &second).mirrored().expect("other keys");
 
     for mut stored in [History::default(), first.clone()] {

@@ -67,7 +67,10 @@ fn respond(request: &str) -> String {
         "/replaced" => (partial(file.len() + 1), rest.len(), rest),
         "/huge" => ("200 OK".to_owned(), 1 << 30, ""),
         "/loop" => redirect("/loop"),
-        path => path.strip_prefix("/to?").map_or(("404 Not Found".to_owned(), 0, ""), redirect),
+        path => match path.strip_prefix("/to?") {
+            Some(target) => redirect(target),
+            None => ("404 Not Found".to_owned(), 0, ""),
+        },
     };
     format!("HTTP/1.1 {status}\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n{body}")
 }
@@ -75,7 +78,9 @@ fn respond(request: &str) -> String {
 fn answer(mut stream: impl Read + Write) {
     let lines = BufReader::new(&mut stream).lines().map_while(Result::ok).take_while(|line| !line.is_empty());
     let request = lines.collect::<Vec<_>>().join("\n").to_lowercase();
-    drop(stream.write_all(respond(&request).as_bytes()).and_then(|()| stream.flush()));
+    if stream.write_all(respond(&request).as_bytes()).is_ok() {
+        drop(stream.flush());
+    }
 }
 
 /// Starts a web server, and returns its port.

@@ -142,7 +142,7 @@ impl Agent {
 
     /// Waits until the agent exits.
     #[track_caller]
-    pub fn end(&mut self) -> ExitStatus {
+    pub fn wait_for_exit(&mut self) -> ExitStatus {
         let mut child = self.child.take().expect("it runs");
         let mut status = None;
         wait_until(&format!("{} ends", self.name), EVENTUALLY, || {

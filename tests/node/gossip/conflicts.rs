@@ -20,7 +20,7 @@ fn the_later_of_two_agents_with_one_name_exits() {
         });
 
         late.restart();
-        late.end();
+        late.wait_for_exit();
         assert!(late.log().contains("minority in name conflict resolution, quitting"), "{}", late.log());
         for agent in &agents {
             agents.iter().for_each(|other| agent.wait_for_status(&other.name, "alive"));

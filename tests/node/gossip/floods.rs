@@ -65,7 +65,9 @@ fn a_flood_leaves_membership_right_and_memory_flat() {
     let stranger = [Message::Alive(Alive { incarnation: 1, node, addr, port: 9, meta: Vec::new(), vsn })];
     let mut foreign: Vec<_> = names.iter().map(|name| sealed(OTHER_KEY, &rumours(name), &mut rng)).collect();
     foreign.push(sealed(OTHER_KEY, &stranger, &mut rng));
-    let plain: Vec<_> = names.iter().flat_map(|name| rumours(name)).chain(stranger).map(|one| one.encode()).collect();
+    let mut unsealed: Vec<_> = names.iter().flat_map(|name| rumours(name)).collect();
+    unsealed.extend(stranger);
+    let plain: Vec<_> = unsealed.iter().map(Message::encode).collect();
 
     let victim = &agents[0];
     let outsider = UdpSocket::bind("127.0.0.1:0").expect("a socket");
@@ -109,13 +111,15 @@ fn a_flood_leaves_membership_right_and_memory_flat() {
         let began = Instant::now();
         // Datagrams that do not fit into the socket's buffer are lost, as on a network.
         let send = || {
-            prepared
-                .iter()
-                .cycle()
-                .take(DATAGRAMS_PER_KIND / SENDER_THREADS)
-                .for_each(|datagram| drop(outsider.send(datagram)))
+            for datagram in prepared.iter().cycle().take(DATAGRAMS_PER_KIND / SENDER_THREADS) {
+                drop(outsider.send(datagram));
+            }
         };
-        thread::scope(|scope| (0..SENDER_THREADS).for_each(|_| drop(scope.spawn(send))));
+        thread::scope(|scope| {
+            for _ in 0..SENDER_THREADS {
+                scope.spawn(send);
+            }
+        });
         let rate = DATAGRAMS_PER_KIND as f64 / began.elapsed().as_secs_f64();
 
         // By now the agent has handled all datagrams that it received.
@@ -147,6 +151,7 @@ fn a_flood_leaves_membership_right_and_memory_flat() {
 /// Checks that each cause of a refusal was logged with the sender's address, and at most once a minute.
 fn assert_logged(victim: &Agent, outsider: &str, minutes: usize) {
     let log = victim.log();
+    // "acket" matches both "Packet" and "packet".
     let lines: Vec<_> = log.lines().filter(|line| line.contains("acket") && line.contains("refused: ")).collect();
     for cause in [
         "Plain packet refused: it is not encrypted",

@@ -12,7 +12,7 @@ use kit::{EVENTUALLY, directory, wait_until};
 
 /// Adds scripts to an agent's configuration: two record events, and one responds to queries.
 #[track_caller]
-fn scripts(dir: &Path, configuration: &mut Json) {
+fn add_event_handlers(dir: &Path, configuration: &mut Json) {
     let name = configuration["node_name"].as_str().expect("a name").to_owned();
     let file = dir.join(format!("events-{name}"));
     configuration["event_handlers"] = json!([
@@ -31,7 +31,7 @@ fn run_lifecycle(test: &str, programs: &[Program], key: &str) {
         if !key.is_empty() {
             configuration["encrypt_key"] = key.clone().into();
         }
-        scripts(&dir, configuration);
+        add_event_handlers(&dir, configuration);
     });
     let names: Vec<_> = agents.iter().map(|agent| agent.name.clone()).collect();
     let events = |name: &str| fs::read_to_string(dir.join(format!("events-{name}"))).unwrap_or_default();
@@ -93,7 +93,7 @@ fn run_lifecycle(test: &str, programs: &[Program], key: &str) {
     // The last agent leaves. The first is killed, returns, is killed again, and is then removed by force.
     let last = agents.len() - 1;
     agents[last].serf(&["leave"]);
-    agents[last].end();
+    agents[last].wait_for_exit();
     for agent in &agents[..last] {
         agent.wait_for_status(&names[last], "left");
         wait_until("the leave is told", EVENTUALLY, || {
@@ -217,7 +217,7 @@ fn an_agent_rejoins_through_its_snapshot() {
 
     // Serf flushes its snapshot when it exits.
     back.signal(libc::SIGTERM);
-    back.end();
+    back.wait_for_exit();
     stays.wait_for_status("back", "failed");
 
     // The configuration names no address to join, so the agent takes it from the snapshot.

@@ -89,13 +89,13 @@ impl Cluster {
 fn start_clusters(test: &str, first_lan: usize, with_pure_gossipd: bool) -> Vec<Cluster> {
     use Program::{Ours, Serf};
     let began = Instant::now();
-    let mut kinds = vec![
-        ("3 gossipd + 3 serf", [Ours, Serf, Serf, Ours, Ours, Serf]),
-        ("6 serf", [Serf; CLUSTER_SIZE]),
-        ("6 gossipd", [Ours; CLUSTER_SIZE]),
-    ];
-    // An emulated processor cannot run more than two clusters.
-    kinds.truncate(if with_pure_gossipd { 3 } else { 2 });
+    let mut kinds =
+        vec![("3 gossipd + 3 serf", [Ours, Serf, Serf, Ours, Ours, Serf]), ("6 serf", [Serf; CLUSTER_SIZE])];
+    // The third cluster is optional, because an emulated processor cannot run more than two.
+    if with_pure_gossipd {
+        kinds.push(("6 gossipd", [Ours; CLUSTER_SIZE]));
+    }
+
     // Networks are created first, since that is slow once agents run.
     let lans: Vec<_> = (0..kinds.len()).map(|at| Lan::new(first_lan + at, CLUSTER_SIZE)).collect();
     let clusters: Vec<_> = lans
@@ -212,7 +212,7 @@ fn a_split_network_becomes_one_cluster_again() {
     let mut parted = Vec::new();
     for cluster in &clusters {
         let wanted = |by: &str, of: &str| if cluster.side(by) == cluster.side(of) { "alive" } else { "failed" };
-        let apart = within(EVENTUALLY, || cluster.views.are(wanted));
+        let apart = within(EVENTUALLY, || cluster.views.show_statuses(wanted));
         assert!(apart, "{}: the halves still see each other\n{}", cluster.title, cluster.log());
         parted.push(began.elapsed());
     }

@@ -29,7 +29,7 @@ fn signals_mean_what_they_mean_to_serf() {
 
         let mut ours = agents.remove(0);
         ours.signal(signal);
-        assert_eq!(ours.end().code(), code, "{}", ours.log());
+        assert_eq!(ours.wait_for_exit().code(), code, "{}", ours.log());
         agents[0].wait_for_status(&ours.name, status);
     }
 }

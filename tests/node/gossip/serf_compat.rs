@@ -46,7 +46,7 @@ fn a_seed_that_was_joined_is_not_asked_again() {
         // The seed sends its state before it merges that of the node.
         seed.wait_for_status("node", "alive");
         seed.serf(&["leave"]);
-        seed.end();
+        seed.wait_for_exit();
         node.wait_for_status("seed", "left");
 
         // The seed now belongs to another cluster, at the same address.
@@ -205,7 +205,7 @@ fn sighup_reloads_leave_on_terminate() {
         wait_until("it was read", EVENTUALLY, || agents[1].tags(&name).contains_key("v"));
 
         agents[0].signal(libc::SIGTERM);
-        assert_eq!(agents[0].end().code(), Some(0), "{program:?}");
+        assert_eq!(agents[0].wait_for_exit().code(), Some(0), "{program:?}");
         agents[1].wait_for_status(&name, "left");
     }
 }
@@ -419,7 +419,7 @@ fn a_returning_member_causes_a_join_event() {
         assert!(has_event("member-join\nback"), "{round}: {:?}", fs::read_to_string(&events));
 
         back.serf(&["leave"]);
-        back.end();
+        back.wait_for_exit();
         wait_until("it left", EVENTUALLY, || has_event("member-leave\nback"));
         fs::remove_file(&events).expect("events");
     }

@@ -57,9 +57,11 @@ impl Views {
             let name = agent.name.clone();
             let rpc = agent.rpc.clone();
             threads.push(thread::spawn(move || {
-                let mut client = None;
+                let mut client: Option<Client> = None;
                 loop {
-                    client = client.or_else(|| Client::connect(&rpc));
+                    if client.is_none() {
+                        client = Client::connect(&rpc);
+                    }
                     match client.as_mut().and_then(Client::members) {
                         Some(members) => seen.lock().expect("whole").entry(name.clone()).or_default().add(members),
                         None => client = None,
@@ -75,13 +77,11 @@ impl Views {
 
     /// Whether every agent shows each member with the status that `wanted(agent, member)` returns.
     #[track_caller]
-    pub fn are(&self, wanted: impl Fn(&str, &str) -> &'static str) -> bool {
+    pub fn show_statuses(&self, wanted: impl Fn(&str, &str) -> &'static str) -> bool {
         let seen = self.seen.lock().expect("whole");
         seen.iter().all(|(by, view)| {
-            let members = view.current();
-            seen.keys().all(|of| {
-                members.and_then(|members| members.get(of)).is_some_and(|member| member.status == wanted(by, of))
-            })
+            let Some(members) = view.current() else { return false };
+            seen.keys().all(|of| members.get(of).is_some_and(|member| member.status == wanted(by, of)))
         })
     }
 
@@ -152,9 +152,11 @@ impl View {
     /// Adds the members that the agent shows now.
     fn add(&mut self, members: Members) {
         let now = Instant::now();
-        self.gap = self.gap.max(self.last.map_or(Duration::ZERO, |last| now - last));
+        if let Some(last) = self.last {
+            self.gap = self.gap.max(now - last);
+        }
         self.last = Some(now);
-        if self.changes.last().is_none_or(|(_, last)| *last != members) {
+        if self.current() != Some(&members) {
             self.changes.push((now, members));
         }
     }

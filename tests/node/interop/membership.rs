@@ -108,7 +108,7 @@ fn members_tags_joins_and_events(program: Program) {
         };
         assert!(target.starts_with("127.0.0.1"), "{target}");
         other.join(&[two.gossip.clone()]).await.expect("a join after one that failed, on the same connection");
-        until(&mut client, |all| all.get("two") == Some(&Status::Alive)).await;
+        wait_for_statuses(&mut client, |all| all.get("two") == Some(&Status::Alive)).await;
 
         let too_long = other.set_tags(&tags(&[("x", &"y".repeat(600))]), &[]).await;
         assert!(
@@ -117,13 +117,13 @@ fn members_tags_joins_and_events(program: Program) {
         );
 
         two.kill();
-        until(&mut client, |all| all.get("two") == Some(&Status::Failed)).await;
+        wait_for_statuses(&mut client, |all| all.get("two") == Some(&Status::Failed)).await;
         two.restart();
         connect(&two).await;
         other.join(&[two.gossip.clone()]).await.expect("a join");
-        until(&mut client, |all| all.get("two") == Some(&Status::Alive)).await;
+        wait_for_statuses(&mut client, |all| all.get("two") == Some(&Status::Alive)).await;
         connect(&two).await.leave(EVENTUALLY).await.expect("a leave");
-        until(&mut client, |all| all.get("two") == Some(&Status::Left)).await;
+        wait_for_statuses(&mut client, |all| all.get("two") == Some(&Status::Left)).await;
     });
 }
 
@@ -141,7 +141,7 @@ fn problems_are_typed(program: Program) {
 }
 
 /// Processes events until the members satisfy `holds`.
-async fn until(client: &mut Client, holds: impl Fn(&BTreeMap<String, Status>) -> bool) {
+async fn wait_for_statuses(client: &mut Client, holds: impl Fn(&BTreeMap<String, Status>) -> bool) {
     let waiting = async {
         loop {
             let members = statuses(&client.members().await.expect("members"));
@@ -170,14 +170,14 @@ fn a_gossipd_that_moves_is_followed(others: Program) {
         let mut here = "127.0.0.1".parse().expect("an address");
         for there in ["127.0.0.2", "127.0.0.3", "127.0.0.1"].map(|text| text.parse().expect("an address")) {
             for client in &mut clients {
-                until_seen(client, "moving", here).await;
+                wait_for_address(client, "moving", here).await;
             }
             clients[0].advertise(there).await.expect("it moves");
             here = there;
         }
 
         for client in &mut clients {
-            until_seen(client, "moving", here).await;
+            wait_for_address(client, "moving", here).await;
             let members = client.members().await.expect("members");
             assert!(members.iter().all(|member| member.status == Status::Alive), "{members:?}");
         }
@@ -193,7 +193,7 @@ fn a_gossipd_that_moves_is_followed(others: Program) {
 }
 
 /// Waits until a client sees this member alive at this address.
-async fn until_seen(client: &mut Client, name: &str, at: IpAddr) {
+async fn wait_for_address(client: &mut Client, name: &str, at: IpAddr) {
     let mut every = interval(Duration::from_millis(20));
     let seen = async {
         loop {
@@ -287,7 +287,7 @@ fn a_record_survives_gossip_and_a_copy_of_it_does_not(program: Program) {
     run(async {
         let mut client = connect(&one).await;
         client.subscribe().await.expect("a subscription");
-        until(&mut client, |all| all.len() == 3).await;
+        wait_for_statuses(&mut client, |all| all.len() == 3).await;
         let members = client.members().await.expect("members");
 
         let local = LocalNode {

@@ -20,8 +20,8 @@ pub fn sandbox(name: &str, variables: &[(&str, &str)], wrapper: &[&str]) -> (San
     sandbox.set("NODE_K3S_IGNORE", if no_controllers().is_none() { "" } else { IGNORED_FINDINGS });
     variables.iter().for_each(|(name, value)| sandbox.set(name, value));
     let root = sandbox.root.display().to_string();
-    let arguments: Vec<&str> =
-        wrapper.iter().copied().chain([env!("CARGO_BIN_EXE_node-agent"), "--root", &root, "k3s"]).collect();
+    let mut arguments: Vec<&str> = wrapper.to_vec();
+    arguments.extend([env!("CARGO_BIN_EXE_node-agent"), "--root", root.as_str(), "k3s"]);
     let env: Vec<String> = sandbox.variables.iter().map(|(name, value)| format!("{name} = {value:?}")).collect();
     let table = format!(
         "[unit.k3s]\nexec = {arguments:?}\nready = \"notify\"\nkill = \"main\"\nstop-timeout = \"60s\"\npermanent-exit = [78]\n\

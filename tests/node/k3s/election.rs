@@ -139,9 +139,12 @@ impl World {
     /// The next step of the server `at`, as the election code decides it.
     fn evaluate(&self, at: usize) -> Step {
         let node = &self.nodes[at];
-        let seen = node.view.iter().enumerate();
-        let others: Vec<_> =
-            seen.filter_map(|(other, seen)| seen.map(|(alive, vote)| self.server(other, alive, vote))).collect();
+        let mut others = Vec::new();
+        for (other, entry) in node.view.iter().enumerate() {
+            if let Some((alive, vote)) = *entry {
+                others.push(self.server(other, alive, vote));
+            }
+        }
         step(&self.server(at, true, node.stored), &others, true)
     }
 
@@ -173,7 +176,7 @@ fn three_servers_create_one_cluster_in_every_order_of_events() {
     while let Some(world) = open.pop() {
         let mut healed = world.clone();
         healed.heal();
-        assert_eq!(healed.began.len(), 1, "none begins: {world:?}");
+        assert_eq!(healed.began.len(), 1, "no server creates a cluster: {world:?}");
 
         for at in 0..3 {
             for event in world.events(at) {
@@ -215,11 +218,14 @@ fn three_to_seven_servers_create_one_cluster_under_random_faults() {
 
             began += world.began.len();
             world.heal();
-            assert!(world.began.len() == 1 || usize::from(expect) < count, "none begins, seed {seed}: {world:?}");
+            let votes_may_split = count > usize::from(expect);
+            if !votes_may_split {
+                assert_eq!(world.began.len(), 1, "no server creates a cluster, seed {seed}: {world:?}");
+            }
         }
 
         eprintln!("{count} servers, {expect} expected: {began} of 200 lives began a cluster before all were there");
-        assert!(began > 20, "too few lives get so far");
+        assert!(began > 20, "too few runs create a cluster before the faults end");
     }
 }
 

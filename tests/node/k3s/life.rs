@@ -92,11 +92,11 @@ fn assert_nothing_left(sandbox: &Sandbox, node: &Node, tree: &Tree) {
 #[test]
 fn a_shutdown_leaves_nothing_on_cgroup_v2() {
     need!(no_cgroup2());
-    of_a_server("life", 15);
+    run_server_until_shutdown("life", 15);
 }
 
 /// Runs a server from its start to its shutdown, which has `budget` seconds.
-pub fn of_a_server(name: &str, budget: u64) {
+pub fn run_server_until_shutdown(name: &str, budget: u64) {
     let sandbox = sandbox(name, &[("NODE_BOOTSTRAP", "true")]);
     let tree = Tree::new(name);
     let mut node = start_with(&sandbox, &tree, name, budget);

@@ -122,7 +122,7 @@ fn a_root_cgroup_with_processes_is_refused() {
 #[test]
 fn a_server_ends_and_nothing_is_left() {
     need!(no_controllers());
-    crate::life::of_a_server("whole-life", 60);
+    crate::life::run_server_until_shutdown("whole-life", 60);
 }
 
 /// A machine without an RTC battery boots with a wrong clock. k3s must not be started then, and the error must name the

@@ -175,11 +175,13 @@ fn values_that_cannot_work() {
     let values = "flannel-backend: host-gw, https-listen-port: 7443, node-label: [node-role.kubernetes.io/worker=true]";
     sandbox.write("etc/cluster-os/node.yaml", &format!("k3s: {{server: {{{values}}}}}"));
     let check = sandbox.run(&["k3s", "--check"]);
-    assert_eq!((check.code, check.err.matches(" k3s.server.").count()), (Some(78), 3), "{}", check.err);
+    assert_eq!(check.code, Some(78), "{}", check.err);
+    assert_eq!(check.err.matches(" k3s.server.").count(), 3, "{}", check.err);
     assert!(check.err.contains(&refused(&sandbox)[0]));
     // An existing cluster of one node keeps starting.
     sandbox.write("var/lib/rancher/k3s/server/db/etcd/member/wal/0.wal", "");
-    assert_eq!([sandbox.run(&["k3s", "--check"]).code, sandbox.run(&["k3s"]).code], [Some(78), Some(0)]);
+    assert_eq!(sandbox.run(&["k3s", "--check"]).code, Some(78));
+    assert_eq!(sandbox.run(&["k3s"]).code, Some(0));
 }
 
 #[test]
@@ -231,7 +233,8 @@ fn the_ranges_of_a_cluster_do_not_move() {
         sandbox.set("NODE_SUBNET", "10.77.0.0/16");
         sandbox.set("NODE_K3S_IGNORE", &format!("{IGNORED_FINDINGS} node-ip"));
 
-        assert_eq!([sandbox.run(&["init"]).code, sandbox.run(&["k3s"]).code], [Some(0); 2]);
+        assert_eq!(sandbox.run(&["init"]).code, Some(0));
+        assert_eq!(sandbox.run(&["k3s"]).code, Some(0));
         assert!(sandbox.text(config).contains("cluster-cidr: \"10.44.0.0/16\""), "{}", sandbox.text(config));
         assert!(sandbox.run(&["invite"]).out.contains("10.44.0.0/16"));
 

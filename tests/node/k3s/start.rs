@@ -87,7 +87,7 @@ pub fn peers(address: &str) -> String {
 
 /// Starts an agent that has no server to join, and waits until it reports that.
 #[track_caller]
-fn waiting(name: &str) -> (Sandbox, Child) {
+fn start_waiting_agent(name: &str) -> (Sandbox, Child) {
     let sandbox = Sandbox::new(name, &[]);
     let child = sandbox.start(&["k3s"]);
     kit::wait_until("it waits", kit::EVENTUALLY, || sandbox.text("err").contains("info: waiting for a server of k3s"));
@@ -98,7 +98,7 @@ fn waiting(name: &str) -> (Sandbox, Child) {
 fn an_agent_waits_for_a_server_and_keeps_it() {
     need!(kit::no_namespaces());
 
-    let (sandbox, mut child) = waiting("agent");
+    let (sandbox, mut child) = start_waiting_agent("agent");
     // Gossip first shows a member that is not a server, and then a server.
     sandbox.write("run/cluster-os/peers.json", &peers("10.42.0.7").replace("\"k3s\":\"server\",", ""));
     sandbox.write("run/cluster-os/peers.json", &peers("10.42.0.7"));
@@ -125,7 +125,7 @@ fn an_agent_waits_for_a_server_and_keeps_it() {
 #[test]
 fn k3s_does_not_start_with_a_mesh_address_that_has_changed_meanwhile() {
     need!(kit::no_namespaces());
-    let (sandbox, mut child) = waiting("moved");
+    let (sandbox, mut child) = start_waiting_agent("moved");
     let kept = sandbox.text("var/lib/cluster-os/address.json");
     sandbox.write("var/lib/cluster-os/address.json", &kept.replace("\"attempt\": 0", "\"attempt\": 1"));
     sandbox.write("run/cluster-os/peers.json", &peers("10.42.0.7"));
@@ -397,7 +397,10 @@ fn only_an_enabled_server_has_the_gossip_tag_of_k3s() {
 fn no_user_namespaces() -> Option<&'static str> {
     let tried = std::process::Command::new("unshare").args(["--user", "--map-root-user", "true"]).output();
     let made = tried.is_ok_and(|output| output.status.success());
-    kit::no_namespaces().or((!made).then_some("no user namespaces"))
+    if let Some(reason) = kit::no_namespaces() {
+        return Some(reason);
+    }
+    if made { None } else { Some("no user namespaces") }
 }
 
 /// In a rootless container kubelet gets the setting for user namespaces. Repairs that the kernel refuses are reported,

@@ -5,7 +5,7 @@ use std::net::UdpSocket;
 use std::process::Command;
 
 use crate::cluster::Cluster;
-use crate::homes::{TwoHomes, all_reach_each_other, eventually};
+use crate::homes::{TwoHomes, await_full_mesh, eventually};
 use crate::internet::{Internet, Nat, SERVER, nft, no_nat};
 use crate::namespaces::{Node, no_wireguard};
 use crate::running_node::{Gossip, RunningNode};
@@ -16,7 +16,7 @@ fn status(node: &RunningNode) -> String {
 }
 
 #[track_caller]
-fn fails_check(node: &RunningNode, cause: &str) {
+fn await_failed_check(node: &RunningNode, cause: &str) {
     eventually(cause, &[node], || matches!(node.cli(&["status", "--check"]), (Some(1), _, err) if err.contains(cause)));
 }
 
@@ -32,7 +32,7 @@ fn a_host_firewall_is_named_on_both_sides_and_the_advice_opens_it() {
     need!(no_nat());
 
     let mut cluster = TwoHomes::start([Nat::RandomPorts; 2], 1);
-    all_reach_each_other(&cluster.nodes());
+    await_full_mesh(&cluster.nodes());
     let server = &cluster.server;
     let pc = &cluster.inner[0];
 
@@ -74,11 +74,11 @@ fn the_routing_table_of_a_vpn_is_named() {
     for command in ["link add vpn0 up type bridge", "route add 10.0.0.0/8 dev vpn0 table 52", "rule add lookup 52"] {
         cluster[2].node.namespace.run(&format!("ip {command}"));
     }
-    cluster.shows(2, "a rule for table 52 routes the mesh over vpn0, which hides ");
+    cluster.await_status(2, "a rule for table 52 routes the mesh over vpn0, which hides ");
     let text = status(&cluster[2]);
     assert!(!text.contains("\nwrong "), "{text}");
     assert!(!text.to_lowercase().contains("udp open"), "{text}");
-    fails_check(&cluster[2], "vpn0");
+    await_failed_check(&cluster[2], "vpn0");
 
     cluster[2].node.namespace.run("ip rule add to 10.42.0.0/16 lookup main pref 100");
     cluster.converge(&[1, 2], &[]);
@@ -90,7 +90,7 @@ fn the_advice_about_udp_ends_when_udp_passes() {
     let cluster = Cluster::new(2);
     let advice = "answers gossip over TCP, but not over UDP";
     drop_input(&cluster[2], "udp dport 7946");
-    cluster.shows(1, advice);
+    cluster.await_status(1, advice);
     nft(&cluster[2].node.namespace, "delete table ip own");
     // This wait is shorter than the time after which the advice would expire by itself.
     eventually("the advice ends", &[&cluster[1]], || !status(&cluster[1]).contains(advice));
@@ -136,7 +136,7 @@ fn a_node_that_refuses_all_members_fails_the_check() {
     two.join = "192.0.2.1";
     let _one = RunningNode::start(one, "192.0.2.1");
     let two = RunningNode::start_with(two, "192.0.2.2", Gossip::Ours, "  subnet: 10.99.0.0/16\n");
-    fails_check(&two, "set the same NODE_SUBNET on all nodes");
+    await_failed_check(&two, "set the same NODE_SUBNET on all nodes");
 }
 
 #[test]

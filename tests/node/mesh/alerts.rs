@@ -51,13 +51,13 @@ fn a_sender_that_loses_its_power_is_reported_and_then_its_recovery() {
     assert!(within(EVENTUALLY, has_heartbeat), "{}", cluster[1].log());
 
     let off = cluster.power_off(1);
-    let post = receiver.awaits(&format!("{}: missing; ", names[0]));
+    let post = receiver.await_post(&format!("{}: missing; ", names[0]));
     assert!(post.contains(&format!("node-agent remove {}\n", names[0])), "{post}");
     wait_until("the finding", ALERT_TIMEOUT, || cluster[3].has_finding(&format!("{} is missing", names[0])));
     // The second node is unable to post.
     assert!(post.ends_with(&format!("(sent by {})", names[2])), "{post}");
     cluster.power_on(1, off);
-    let post = receiver.awaits(": it is back");
+    let post = receiver.await_post(": it is back");
     assert!(post.starts_with(&format!("{}: recovered", names[0])), "{post}");
     assert_eq!(receiver.posts(": missing").len(), 1);
     assert_eq!(receiver.posts("a new member"), vec![]);
@@ -98,7 +98,7 @@ fn the_only_sender_says_that_its_posts_fail_and_finds_a_failing_disk() {
     let file = root.join("etc/cluster-os/node.yaml");
     let text = kit::read(&file).expect("node.yaml");
     fs::write(file, text.replace(":1/", &format!(":{}/", receiver.port))).expect("node.yaml");
-    receiver.awaits(": the disk /dev/sdb (WD 7) fails its SMART check; ");
+    receiver.await_post(": the disk /dev/sdb (WD 7) fails its SMART check; ");
     assert!(cluster[1].cli(&["status"]).1.contains("\nwarning    the disk /dev/sdb (WD 7) fails"));
 }
 

@@ -17,7 +17,7 @@ use clusteros_init::rng::{Rng, SplitMix64};
 use crate::collision::{agreed, join, own, report};
 use crate::namespaces::{Node, no_wireguard, now};
 use crate::roaming::try_members;
-use crate::router::{Router, Traffic, between, connected};
+use crate::router::{Router, Traffic, await_connected, between};
 use crate::running_node::{Gossip, RunningNode};
 use kit::need;
 use kit::{EVENTUALLY, SOON, within};
@@ -110,6 +110,10 @@ impl Fleet {
         self.slots.iter().filter_map(|slot| slot.running.as_ref()).collect()
     }
 
+    fn undisturbed_nodes(&self) -> Vec<&RunningNode> {
+        self.running_nodes()[..UNDISTURBED_NODES].to_vec()
+    }
+
     /// Waits until all nodes have different addresses, know each other's, and have tunnels. Returns the time that took.
     #[track_caller]
     fn wait_for_full_mesh(&mut self) -> Duration {
@@ -121,7 +125,7 @@ impl Fleet {
             addresses.is_some()
         });
         assert!(is_agreed, "not all know all: {}", unknown_peers(&self.running_nodes()));
-        connected(&self.running_nodes());
+        await_connected(&self.running_nodes());
         let took = began.elapsed();
         for (slot, address) in self.slots.iter_mut().zip(addresses.expect("addresses")) {
             slot.running.as_mut().expect("it is there").node.address = address.parse().expect("an address");
@@ -184,7 +188,10 @@ impl Fleet {
         let over = |slot: &Slot| slot.fault.is_some_and(|(_, until)| all || until <= Instant::now());
         let mut had_network_fault = false;
         for slot in self.slots.iter_mut().filter(|slot| over(slot)) {
-            had_network_fault |= matches!(slot.fault.take(), Some((Fault::Cut | Fault::Lose, _)));
+            if matches!(slot.fault, Some((Fault::Cut | Fault::Lose, _))) {
+                had_network_fault = true;
+            }
+            slot.fault = None;
             if let Some(node) = slot.node.take() {
                 slot.running = Some(start_node(node, slot.port));
             }
@@ -219,7 +226,7 @@ impl Fleet {
     }
 
     /// Lets each node ping each other. Returns the pairs of sender and receiver that get no answer.
-    fn silent(&self) -> Vec<(usize, usize)> {
+    fn ping_all_pairs(&self) -> Vec<(usize, usize)> {
         let running_nodes = &self.running_nodes();
         thread::scope(|scope| {
             let all: Vec<_> =
@@ -312,7 +319,7 @@ impl Sessions {
 }
 
 /// Checks that `running` and its verified peers all have different addresses.
-fn addresses_differ(running: &RunningNode) {
+fn assert_distinct_addresses(running: &RunningNode) {
     let report = report(running);
     let peers = report["peers"].as_array().into_iter().flatten().filter(|peer| peer["verified"] == true);
     let mut all: Vec<String> = peers.map(|peer| peer["address"].to_string()).collect();
@@ -341,27 +348,23 @@ fn number(name: &str, default: u64) -> u64 {
 fn nodes_without_changes_lose_no_packet_and_in_the_end_all_reach_all() {
     need!(no_wireguard().or_else(no_loss));
     let seed = number("CHURN_SEED", now());
-    let nodes = u8::try_from(number("CHURN_NODES", 6)).expect("62 ports are half of them");
+    let nodes = u8::try_from(number("CHURN_NODES", 6)).expect("at most 31 nodes, since each needs two ports");
     let span = Duration::from_secs(30).max(Duration::from_secs(60 * number("CHURN_MINUTES", 0)));
     eprintln!("seed {seed}; decide the same with CHURN_SEED={seed}");
     let mut fleet = Fleet::new(nodes, seed);
 
-    // Runs a task on the undisturbed nodes.
-    let on_undisturbed =
-        |fleet: &Fleet, task: &mut dyn FnMut(&[&RunningNode])| task(&fleet.running_nodes()[..UNDISTURBED_NODES]);
     let mut traffic = Vec::new();
-    on_undisturbed(&fleet, &mut |running_nodes| {
-        for (at, from) in running_nodes.iter().enumerate() {
-            traffic.extend(running_nodes[..at].iter().map(|to| Traffic::begin(from, to)));
-        }
-    });
+    let undisturbed = fleet.undisturbed_nodes();
+    for (at, from) in undisturbed.iter().enumerate() {
+        traffic.extend(undisturbed[..at].iter().map(|to| Traffic::begin(from, to)));
+    }
 
     let mut sessions = Sessions::default();
     let mut took = Duration::ZERO;
     let mut pings_took = Duration::ZERO;
     let mut silent = Vec::new();
-    for rest in 0..number("CHURN_RESTS", 1).max(1) {
-        let end = Instant::now() + if rest == 0 { span } else { ROUND_TIME };
+    for round in 0..number("CHURN_RESTS", 1).max(1) {
+        let end = Instant::now() + if round == 0 { span } else { ROUND_TIME };
         while Instant::now() < end {
             fleet.inject_fault();
             // The fault rate per node is constant: one fault per second with twenty nodes.
@@ -369,26 +372,29 @@ fn nodes_without_changes_lose_no_packet_and_in_the_end_all_reach_all() {
             let next = Instant::now() + pause;
             let _ = within(SOON, || {
                 fleet.end_faults(false);
-                on_undisturbed(&fleet, &mut |running_nodes| {
-                    sessions.check(running_nodes);
-                    running_nodes.iter().for_each(|running| addresses_differ(running));
-                });
+                let undisturbed = fleet.undisturbed_nodes();
+                sessions.check(&undisturbed);
+                for running in undisturbed {
+                    assert_distinct_addresses(running);
+                }
                 Instant::now() >= next
             });
         }
 
         fleet.end_faults(true);
         took = took.max(fleet.wait_for_full_mesh());
-        on_undisturbed(&fleet, &mut |running_nodes| sessions.check(running_nodes));
+        sessions.check(&fleet.undisturbed_nodes());
         let began = Instant::now();
-        silent = fleet.silent();
+        silent = fleet.ping_all_pairs();
         pings_took = pings_took.max(began.elapsed());
         if !silent.is_empty() {
             break;
         }
     }
 
-    let (sent, lost) = traffic.into_iter().map(Traffic::end).fold((0, 0), |sum, one| (sum.0 + one.0, sum.1 + one.1));
+    let counts = Vec::from_iter(traffic.into_iter().map(Traffic::end));
+    let sent: u32 = counts.iter().map(|(sent, _)| sent).sum();
+    let lost: u32 = counts.iter().map(|(_, lost)| lost).sum();
     eprintln!(
         "{nodes} nodes, {} s: {:?}; all had tunnels to all at most {took:.1?} after the end; {} pings not answered; \
          a round of pings took at most {pings_took:.1?}; {sent} packets between {UNDISTURBED_NODES} left alone, {lost} lost",

@@ -95,7 +95,7 @@ fn a_node_whose_clock_is_a_day_back_is_connected_within_ten_seconds() {
     nft(&node.namespace, &format!("table ip own {{ {chain}; }}"));
     let two = RunningNode::start(node, "192.0.2.2");
     wait_until("it knows its peer", EVENTUALLY, || !two.node.dump().peers.is_empty());
-    assert!(!two.node.reaches(&one.node), "what is there to be done?");
+    assert!(!two.node.reaches(&one.node), "the peer has accepted a handshake with an older timestamp");
     assert_eq!(recreations(), 0);
     assert_eq!(two.node.dump().peers[0].handshake, None);
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 use crate::namespaces::Node;
-use crate::router::{Router, connected};
+use crate::router::{Router, await_connected};
 use crate::running_node::{Gossip, Process, RunningNode};
 use kit::{EVENTUALLY, wait_until, within};
 
@@ -39,7 +39,7 @@ impl Cluster {
                 cluster.join(number, 1);
             }
         }
-        connected(&cluster.nodes.iter().flatten().collect::<Vec<_>>());
+        await_connected(&cluster.nodes.iter().flatten().collect::<Vec<_>>());
         cluster
     }
 
@@ -126,7 +126,7 @@ impl Cluster {
 
     /// Waits until the output of `node-agent status` contains `text`.
     #[track_caller]
-    pub fn shows(&self, number: u8, text: &str) {
+    pub fn await_status(&self, number: u8, text: &str) {
         let status = || self[number].cli(&["status"]).1;
         assert!(within(CONVERGENCE, || status().contains(text)), "no {text:?} in {}{}", status(), self[number].log());
     }
@@ -137,11 +137,11 @@ impl Cluster {
         let has_peer =
             |at: u8, other: u8| self[at].node.dump().peers.iter().any(|peer| peer.key == self[other].node.key);
         let is_done = |at: &u8| {
-            self.keyring(*at).len() == 1
-                && self.keyring(*at) == self.keyring(members[0])
-                && members.iter().all(|other| other == at || has_peer(*at, *other))
-                && !outsiders.iter().any(|other| has_peer(*at, *other))
-                && (members.len() == 1 || self[*at].check_health_and_tunnels().is_ok())
+            let has_only_common_key = self.keyring(*at).len() == 1 && self.keyring(*at) == self.keyring(members[0]);
+            let has_all_members = || members.iter().all(|other| other == at || has_peer(*at, *other));
+            let has_an_outsider = || outsiders.iter().any(|other| has_peer(*at, *other));
+            let is_alone_or_healthy = || members.len() == 1 || self[*at].check_health_and_tunnels().is_ok();
+            has_only_common_key && has_all_members() && !has_an_outsider() && is_alone_or_healthy()
         };
         let state = |at: &u8| format!("{}{}", self[*at].cli(&["status"]).1, self[*at].log());
         assert!(

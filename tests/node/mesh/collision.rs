@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use crate::namespaces::{Node, no_wireguard};
 use crate::roaming::members;
-use crate::router::{Router, Traffic, connected, peer};
+use crate::router::{Router, Traffic, await_connected, peer};
 use crate::running_node::{Gossip, RunningNode};
 use kit::need;
 use kit::{EVENTUALLY, wait_until, within};
@@ -112,7 +112,7 @@ fn sees(running: &RunningNode, count: usize) -> bool {
 #[test]
 fn three_nodes_resolve_an_address_collision_and_keep_the_result_after_a_crash() {
     need!(no_wireguard());
-    settled_and_remembered();
+    collide_and_restart();
 }
 
 /// tests/sim/together checks the same limit in simulated time.
@@ -121,14 +121,14 @@ fn three_nodes_resolve_an_address_collision_and_keep_the_result_after_a_crash() 
 #[test]
 #[ignore = "a benchmark"]
 fn three_that_have_one_address_agree_within_two_seconds() {
-    let took = settled_and_remembered();
+    let took = collide_and_restart();
     eprintln!("three nodes with one address agree after {took:?}");
     assert!(took <= MAX_AGREEMENT_TIME);
 }
 
 /// Connects three nodes with the same address, and checks that they keep their new addresses after a restart. Returns
 /// the time in which they have agreed.
-fn settled_and_remembered() -> Duration {
+fn collide_and_restart() -> Duration {
     let (identities, shared) = colliding_identities(0);
     let router = Router::new();
     let ids: Vec<NodeId> = identities.iter().map(|identity| identity.node_id().clone()).collect();
@@ -162,8 +162,8 @@ fn settled_and_remembered() -> Duration {
     assert!(holds, "{:?}: {}", running_nodes.iter().map(report).collect::<Vec<_>>(), logs());
 
     let settled = settled.expect("addresses");
-    let smallest = ids.iter().zip(&settled).min().expect("one of three");
-    assert_eq!(*smallest.1, shared.to_string(), "{ids:?} {settled:?}");
+    let (_, address_of_smallest_id) = ids.iter().zip(&settled).min().expect("one of three");
+    assert_eq!(*address_of_smallest_id, shared.to_string(), "{ids:?} {settled:?}");
 
     // After a crash of all nodes at once, each keeps its address.
     let nodes: Vec<Node> = running_nodes.into_iter().map(RunningNode::end).collect();
@@ -184,14 +184,15 @@ fn settled_and_remembered() -> Duration {
 fn traffic_continues_while_an_address_collision_is_resolved() {
     need!(no_wireguard());
     for smaller_first in [true, false] {
-        moves_under_traffic(smaller_first);
+        collide_under_traffic(smaller_first);
     }
 }
 
 /// While a node has traffic, a second one with the same address joins. With `smaller_first`, the node that was there
 /// first has the smaller id.
-fn moves_under_traffic(smaller_first: bool) {
-    let (identities, shared) = colliding_identities(100 + u8::from(smaller_first));
+fn collide_under_traffic(smaller_first: bool) {
+    let round = if smaller_first { 101 } else { 100 };
+    let (identities, shared) = colliding_identities(round);
     let [mut first, mut second, _] = identities;
     // The third identity is fixed: a random one would collide too, in one of thirty runs.
     let third = Identity::from_seed(&[0x35; 32]);
@@ -213,24 +214,24 @@ fn moves_under_traffic(smaller_first: bool) {
 
     let [third, first, second] = &running_nodes[..] else { unreachable!("three") };
     join(first, 1);
-    connected(&[third, first]);
+    await_connected(&[third, first]);
     // The IPv6 address (ULA) is derived from the node's id, and so does not change.
     let ula = |running: &RunningNode| own_address(running, "ula");
-    let by_id = [Traffic::by(third, first, ula), Traffic::by(first, third, ula)];
+    let mut by_id =
+        vec![("third to first", Traffic::by(third, first, ula)), ("first to third", Traffic::by(first, third, ula))];
     let by_address = Traffic::by(third, first, |running| own_address(running, "address"));
 
     join(second, 1);
     wait_until("all agree on the address of each node", EVENTUALLY, || agreed(&as_refs(&running_nodes)).is_some());
-    connected(&as_refs(&running_nodes));
-    let late = Traffic::by(second, first, ula);
+    await_connected(&as_refs(&running_nodes));
+    by_id.push(("second to first", Traffic::by(second, first, ula)));
 
     let moved = own(first) != shared.to_string();
     eprintln!("the smaller id was first: {smaller_first}; the first moved: {moved}");
     let (sent, lost) = by_address.end();
     assert!(moved || lost == 0, "{lost} of {sent} packets to the node that kept its address");
     let logs = || running_nodes.iter().map(RunningNode::log).collect::<String>();
-    let paths = ["third to first", "first to third", "second to first"];
-    for (path, traffic) in paths.into_iter().zip(by_id.into_iter().chain([late])) {
+    for (path, traffic) in by_id {
         let (sent, lost) = traffic.end();
         assert!(
             sent > 0,
@@ -246,7 +247,9 @@ fn moves_under_traffic(smaller_first: bool) {
     }
     // If the larger id starts first, either node may move: an address becomes permanent after 10 s, and a join may take
     // that long on a slow host.
-    assert!(!(smaller_first && moved), "the smaller id keeps its address: {}", logs());
+    if smaller_first {
+        assert!(!moved, "the smaller id keeps its address: {}", logs());
+    }
     assert_ne!(own(first), own(second));
 }
 

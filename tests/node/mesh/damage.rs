@@ -39,15 +39,15 @@ fn a_node_with_a_damaged_file_decides_nothing_until_a_peer_has_supplied_the_rest
     cluster.cut(&[2]);
     cluster.power_on(2, node);
 
-    cluster.shows(2, "wrong      membership.json was damaged");
+    cluster.await_status(2, "wrong      membership.json was damaged");
     cluster[2].restart_agent();
-    cluster.shows(2, "wrong      membership.json was damaged");
+    cluster.await_status(2, "wrong      membership.json was damaged");
     assert!(cluster.refused(2, &["invite"]).contains("was damaged"));
     assert!(cluster.path(2, "membership.damaged").exists());
 
     cluster.cut(&[]);
     assert_eq!(cluster.converge(&[1, 2, 3], &[]), key);
-    cluster.shows(2, "membership.json was damaged, and is set aside");
+    cluster.await_status(2, "membership.json was damaged, and is set aside");
     cluster.expel(2, 3);
     cluster.converge(&[1, 2], &[3]);
 }
@@ -72,7 +72,10 @@ fn an_expulsion_holds_if_its_statement_is_damaged_on_all_nodes() {
 /// A key that the agent derived from its memory would repeat after a virtual machine is reverted to a snapshot.
 #[test]
 fn a_new_key_comes_from_the_kernel_when_it_is_needed() {
-    let no_strace = || Command::new("strace").arg("-V").output().is_err().then(|| "no strace".to_owned());
+    let no_strace = || match Command::new("strace").arg("-V").output() {
+        Ok(_) => None,
+        Err(_) => Some("no strace".to_owned()),
+    };
     need!(no_wireguard().or_else(no_strace));
 
     let cluster = Cluster::new(1);
@@ -101,6 +104,6 @@ fn a_damaged_address_file_is_set_aside_and_shown() {
     fs::write(&file, "{bad").expect("a file");
 
     cluster.power_on(1, node);
-    cluster.shows(1, "address.json was damaged, and is set aside");
+    cluster.await_status(1, "address.json was damaged, and is set aside");
     assert_eq!(kit::read(file.with_extension("damaged")).expect("the copy"), "{bad");
 }

@@ -6,9 +6,9 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use clusteros_init::mesh::{Identity, Record};
 
-use crate::insider::{keyring, tags, three};
+use crate::insider::{keyring, start_three_nodes, tags};
 use crate::namespaces::{Node, no_wireguard};
-use crate::router::{Insider, KEY, Router, Traffic, connected, peer};
+use crate::router::{Insider, KEY, Router, Traffic, await_connected, peer};
 use crate::running_node::RunningNode;
 use kit::need;
 use kit::{EVENTUALLY, wait_until};
@@ -28,7 +28,7 @@ fn a_copied_disk_is_reported_on_every_node_and_takes_over_no_live_tunnel() {
 
     let router = Router::new();
     let identity = Identity::from_seed(&[0x45; 32]);
-    let running_nodes = three(&router, Node::of(&identity));
+    let running_nodes = start_three_nodes(&router, Node::of(&identity));
     let [victim, others @ ..] = &running_nodes;
     let name = victim.node.interface.clone();
     let own = Record::decode(&name, &tags(victim), &keyring()).expect("its own record");
@@ -80,7 +80,7 @@ fn a_copied_disk_is_reported_on_every_node_and_takes_over_no_live_tunnel() {
     }
 
     insider.leave();
-    connected(&running_nodes.iter().collect::<Vec<_>>());
+    await_connected(&running_nodes.iter().collect::<Vec<_>>());
 }
 
 #[test]
@@ -89,7 +89,7 @@ fn a_copied_disk_has_no_tunnels_until_it_has_an_identity_of_its_own() {
 
     let router = Router::new();
     let identity = Identity::from_seed(&[0x46; 32]);
-    let running_nodes = three(&router, Node::of(&identity));
+    let running_nodes = start_three_nodes(&router, Node::of(&identity));
     let traffic = Traffic::begin(&running_nodes[1], &running_nodes[0]);
     let copy = Node::of(&identity);
 
@@ -117,5 +117,5 @@ fn a_copied_disk_has_no_tunnels_until_it_has_an_identity_of_its_own() {
 
     let (sent, lost) = traffic.end();
     assert_eq!(lost, 0, "of {sent} packets");
-    connected(&running_nodes.iter().collect::<Vec<_>>());
+    await_connected(&running_nodes.iter().collect::<Vec<_>>());
 }

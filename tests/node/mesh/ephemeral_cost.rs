@@ -29,7 +29,7 @@ static PLUGGING: Mutex<()> = Mutex::new(());
 
 /// Starts an ephemeral node at the router's port `number`, and shuts it down once it is a member.
 #[track_caller]
-fn visit(cluster: &Cluster, number: u8) {
+fn join_and_leave(cluster: &Cluster, number: u8) {
     let mut node = Node::new();
     node.ephemeral = "true";
     node.join = "198.51.100.6";
@@ -55,7 +55,7 @@ fn stored(cluster: &Cluster, number: u8) -> String {
 }
 
 /// The number of members that gossip has logged, and has not reaped.
-fn listed(running: &RunningNode) -> usize {
+fn count_gossip_members(running: &RunningNode) -> usize {
     let log = kit::read(running.node.root.join("gossip.log")).expect("its log");
     let names = |event: &'static str| log.lines().filter_map(move |line| line.split_once(event)?.1.split(' ').next());
     let reaped: HashSet<&str> = names("EventMemberReap: ").collect();
@@ -84,7 +84,7 @@ fn sent_bytes(running: &RunningNode) -> f64 {
 #[track_caller]
 fn costs(cluster: &Cluster) -> [f64; 3] {
     let node = &cluster[1];
-    wait_until("gossip lists only the permanent nodes", TOMBSTONE_TIMEOUT, || listed(node) == 2);
+    wait_until("gossip lists only the permanent nodes", TOMBSTONE_TIMEOUT, || count_gossip_members(node) == 2);
 
     let sent = sent_bytes(node);
     thread::sleep(REST);
@@ -92,8 +92,9 @@ fn costs(cluster: &Cluster) -> [f64; 3] {
     let memory = sum(node, "status", "RssAnon:");
 
     let written = sum(node, "io", "write_bytes:");
-    (0..SAMPLES).for_each(|_| visit(cluster, 3));
-    [rate, memory, (sum(node, "io", "write_bytes:") - written) / SAMPLES as f64 / 1000.0]
+    (0..SAMPLES).for_each(|_| join_and_leave(cluster, 3));
+    let bytes_per_node = (sum(node, "io", "write_bytes:") - written) / SAMPLES as f64;
+    [rate, memory, bytes_per_node / 1000.0]
 }
 
 /// Tags: benchmark
@@ -108,7 +109,7 @@ fn a_thousand_ephemeral_nodes_leave_nothing_behind() {
     thread::scope(|scope| {
         for number in 3..3 + PARALLEL_NODES {
             let cluster = &cluster;
-            scope.spawn(move || (0..count / usize::from(PARALLEL_NODES)).for_each(|_| visit(cluster, number)));
+            scope.spawn(move || (0..count / usize::from(PARALLEL_NODES)).for_each(|_| join_and_leave(cluster, number)));
         }
     });
     let after = costs(&cluster);

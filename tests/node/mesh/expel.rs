@@ -8,10 +8,10 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use crate::insider::three;
+use crate::insider::start_three_nodes;
 use crate::namespaces::{Node, no_wireguard};
 use crate::repair::pair;
-use crate::router::{Router, Traffic, connected, peer};
+use crate::router::{Router, Traffic, await_connected, peer};
 use crate::running_node::{Process, RunningNode, SETTLE_TIMEOUT};
 use kit::need;
 use kit::{EVENTUALLY, api_server, wait_until, within, write_program};
@@ -62,9 +62,9 @@ fn expel_with_k3s(by: &RunningNode, name: &str, code: i32) -> Value {
 fn a_stolen_node_is_out_for_good() {
     need!(no_wireguard());
     let router = Router::new();
-    let mut running_nodes = three(&router, Node::new());
+    let mut running_nodes = start_three_nodes(&router, Node::new());
     let names: Vec<String> = running_nodes.iter().map(|running| running.node.interface.clone()).collect();
-    connected(&running_nodes.iter().collect::<Vec<_>>());
+    await_connected(&running_nodes.iter().collect::<Vec<_>>());
     let old = state_file(&running_nodes[0], "keyring");
     let traffic = Traffic::begin(&running_nodes[0], &running_nodes[1]);
 

@@ -51,8 +51,12 @@ const TOOLS: [Tool; 3] = [(OURS, ours), ("wg", by_wg), (WG_QUICK, by_wg_quick)];
 
 /// Why this host cannot run the measurement; `None` if it can.
 fn skip_reason() -> Option<String> {
+    if let Some(reason) = no_kernel_wireguard() {
+        return Some(reason);
+    }
+
     let runs = |program: &str| Command::new(program).arg("--help").output().is_ok();
-    no_kernel_wireguard().or_else(|| (!runs("wg") || !runs("wg-quick")).then(|| "no wg(8) and wg-quick(8)".to_owned()))
+    if runs("wg") && runs("wg-quick") { None } else { Some("no wg(8) and wg-quick(8)".to_owned()) }
 }
 
 #[test]
@@ -204,7 +208,7 @@ fn run(node: &Node, argv: &[&str]) {
 /// Creates five configuration files: without peers, with all peers, with an additional one, with one endpoint
 /// changed, and with one removed.
 fn files(node: &Node, peers: &[PeerSpec], interface: &str) -> [String; 5] {
-    let text = |peers: &mut dyn Iterator<Item = PeerSpec>| {
+    let text = |peers: &[PeerSpec]| {
         let mut text = format!("[Interface]\nPrivateKey = {}\nListenPort = 51820\n{interface}", WgKey([0x70; 32]));
         for PeerSpec { key, endpoint, allowed, .. } in peers {
             let (address, prefix) = allowed[0];
@@ -213,17 +217,16 @@ fn files(node: &Node, peers: &[PeerSpec], interface: &str) -> [String; 5] {
         }
         text
     };
-    let changed =
-        |peer: &PeerSpec| PeerSpec { endpoint: Some("192.0.2.9:9".parse().expect("an endpoint")), ..peer.clone() };
-    let all = || peers.iter().cloned();
-    let others = || peers.iter().skip(1).cloned();
-    let texts = [
-        text(&mut std::iter::empty()),
-        text(&mut all()),
-        text(&mut all().chain([another()])),
-        text(&mut others().chain([changed(&peers[0]), another()])),
-        text(&mut others().chain([changed(&peers[0])])),
-    ];
+    let changed = PeerSpec { endpoint: Some("192.0.2.9:9".parse().expect("an endpoint")), ..peers[0].clone() };
+
+    let mut after_addition = peers.to_vec();
+    after_addition.push(another());
+    let mut after_change = peers[1..].to_vec();
+    after_change.extend([changed, another()]);
+    let mut after_removal = after_change.clone();
+    after_removal.pop();
+    let texts = [text(&[]), text(peers), text(&after_addition), text(&after_change), text(&after_removal)];
+
     let mut number = 0;
     texts.map(|text| {
         number += 1;
@@ -310,7 +313,7 @@ fn membership(count: usize) -> Membership {
     let mut known = Observed { public_key: None, port: 51820, peers: Vec::new() };
     let mut peering = Peering::default();
     // Processes a member list. Returns the time that took, the number of operations, and their size in bytes.
-    let mut follow = |members: &[Member]| {
+    let mut process = |members: &[Member]| {
         let started = Instant::now();
         roster.update(members, Time::ZERO);
         peering.update(&mut roster, UnixTime::EPOCH);
@@ -322,10 +325,10 @@ fn membership(count: usize) -> Membership {
         (started.elapsed(), done, bytes)
     };
 
-    let (first, ..) = follow(&members);
+    let (first, ..) = process(&members);
     let mut last = member(count + 1);
     members.push(last.clone());
-    let mut changes = vec![follow(&members)];
+    let mut changes = vec![process(&members)];
     // The added member leaves, returns, changes its port, and leaves again.
     for (status, port) in [(Status::Left, 1), (Status::Alive, 1), (Status::Alive, 2), (Status::Left, 2)] {
         let (record, identity) = record_of(count + 1);
@@ -333,13 +336,13 @@ fn membership(count: usize) -> Membership {
         last.status = status;
         last.tags = record.tags(&identity, &keyring).into();
         *members.last_mut().expect("a member") = last.clone();
-        changes.push(follow(&members));
+        changes.push(process(&members));
     }
     // A peer that announces another port keeps its endpoint until its session is dead.
     assert!(changes.iter().all(|(_, done, bytes)| *done <= 2 && *bytes < 400), "{changes:?}");
     let bytes = changes.iter().map(|(_, _, bytes)| *bytes).max().unwrap_or(0);
 
-    let unchanged = (0..5).map(|_| follow(&members).0).collect();
+    let unchanged = (0..5).map(|_| process(&members).0).collect();
     Membership {
         change: spread(changes.into_iter().map(|(time, ..)| time).collect()),
         bytes,

@@ -6,7 +6,7 @@ use clusteros_init::findings::{Finding, Kind, Severity};
 
 use crate::internet::nft;
 use crate::machine::site::Site;
-use crate::machine::{Machine, connected, eventually, image, no_machines};
+use crate::machine::{Machine, await_connected, eventually, image, no_machines};
 use crate::released::{LAST, no_releases, programs};
 use kit::need;
 
@@ -27,10 +27,10 @@ const FILL_DISK: &str = "head -c 9000000 /dev/zero >/var/large && mount -o remou
 #[track_caller]
 fn assert_shown(site: &Site, faulty: &Machine, other: &Machine, text: &str) {
     eventually(&format!("status: {text}"), || faulty.status().contains(text));
-    faulty.finds(text);
+    faulty.await_finding(text);
     eventually(&format!("nodes: {text}"), || other.shell("node-agent nodes").1.contains(text));
 
-    let post = site.receiver.awaits(text);
+    let post = site.receiver.await_post(text);
     assert!(post.lines().any(|line| line.starts_with(&format!("{}: ", faulty.name)) && line.contains(text)), "{post}");
 }
 
@@ -49,7 +49,7 @@ fn every_kind_reaches_status_nodes_metrics_and_a_post() {
     let site = Site::new();
     let machines = [site.plan(1).settings(&site.alerts()).start(), site.plan(2).start()];
     let [sender, faulty] = &machines;
-    connected(&machines);
+    await_connected(&machines);
 
     let why_not_posted = |kind: &Kind| match kind {
         Kind::Missing => Some("every node has it, so the sender posts its own view, and `nodes` has a row instead"),
@@ -79,8 +79,9 @@ fn every_kind_reaches_status_nodes_metrics_and_a_post() {
             let nodes = sender.shell("node-agent nodes").1;
             let metrics = faulty.run("node-agent metrics");
             all.iter().all(|Finding { kind, text, .. }| {
+                let belongs_in_nodes = *kind != Kind::Missing;
                 status.contains(&format!("\nwarning    {text}\n"))
-                    && nodes.contains(text) == (*kind != Kind::Missing)
+                    && nodes.contains(text) == belongs_in_nodes
                     && metrics.contains(&format!("clusteros_mesh_finding{{kind=\"{}\",", kind.word()))
             })
         });
@@ -94,7 +95,7 @@ fn broken_apps_leave_the_node_healthy_and_hide_no_later_fault_of_its_disk() {
     let plan = |number| site.plan(number).container().settings(&site.alerts());
     let machines = [plan(1).start(), plan(2).units(BROKEN_APPS).start()];
     let [other, faulty] = &machines;
-    connected(&machines);
+    await_connected(&machines);
 
     faulty.shell("initctl start backup");
     assert_shown(&site, faulty, other, "the unit web keeps restarting");
@@ -108,10 +109,10 @@ fn broken_apps_leave_the_node_healthy_and_hide_no_later_fault_of_its_disk() {
 
     faulty.run("touch /run/fixed; initctl start backup; mkdir /var/many; cd /var/many; touch $(seq 2000) 2>&-; :");
     assert_shown(&site, faulty, other, "has no inodes left");
-    faulty.finds(" % of its inodes");
+    faulty.await_finding(" % of its inodes");
     assert!(!passes_check(faulty));
 
-    let recovery = site.receiver.awaits("n2: recovered after ");
+    let recovery = site.receiver.await_post("n2: recovered after ");
     assert!(recovery.contains(": the unit web keeps restarting\n"), "{recovery}");
     assert_eq!(site.receiver.posts("recovered").len(), 1, "a muted fault has no recovery");
     assert_eq!(site.receiver.posts("inodes").concat().matches("inodes").count(), 1, "one cause gives one line");
@@ -135,8 +136,8 @@ fn a_single_node_reports_its_own_faults_also_with_a_read_only_disk() {
     assert_shown(&site, &node, &node, "run 'initctl restart gossip'");
 
     node.run("cd /run/cluster-os; : >/run/empty; mount --bind /run/empty peers.json");
-    site.receiver.awaits("n1: unhealthy: unable to read /run/cluster-os/peers.json");
-    node.has_open_fault("unable to read /run/cluster-os/peers.json");
+    site.receiver.await_post("n1: unhealthy: unable to read /run/cluster-os/peers.json");
+    node.await_open_fault("unable to read /run/cluster-os/peers.json");
     assert!(node.shell("node-agent status").2.contains("unable to read /run/cluster-os/peers.json"));
 }
 
@@ -146,8 +147,9 @@ fn a_blocked_port_makes_one_post_that_blames_only_its_node() {
     need!(no_machines());
     let site = Site::new();
     let machines = [1, 2, 3, 4].map(|number| site.plan(number).container().settings(&site.alerts()).start());
-    connected(&machines);
-    let sender = || machines.iter().position(|it| machines.iter().all(|machine| has_sender(machine, &it.name)));
+    await_connected(&machines);
+    let is_agreed_sender = |candidate: &Machine| machines.iter().all(|machine| has_sender(machine, &candidate.name));
+    let sender = || machines.iter().position(is_agreed_sender);
     eventually("one node sends", || sender().is_some());
     // Neither of the two is the sender.
     let [blocked, other] = [1, 2].map(|step| &machines[(sender().expect("a sender") + step) % machines.len()]);
@@ -156,15 +158,15 @@ fn a_blocked_port_makes_one_post_that_blames_only_its_node() {
         &blocked.namespace,
         "table inet closed { chain input { type filter hook input priority -300; udp dport 51820 drop; }; }",
     );
-    site.receiver.awaits(&format!("{}: alive, but ", blocked.name));
+    site.receiver.await_post(&format!("{}: alive, but ", blocked.name));
     eventually("the others lack a path", || other.status().contains(&format!("no path to {}", blocked.name)));
-    other.has_open_fault("alive, but ");
-    other.finds(&format!("no path to {}", blocked.name));
+    other.await_open_fault("alive, but ");
+    other.await_finding(&format!("no path to {}", blocked.name));
 
     // This fault begins later. So when it is posted, the findings about the tunnels have lasted long enough to be
     // posted too.
     other.run(FILL_DISK);
-    site.receiver.awaits(" % full");
+    site.receiver.await_post(" % full");
     let lines = site.receiver.posts("(sent by").join("\n");
     let is_expected = |line: &&str| ["(sent by", "a new member", " % full"].iter().any(|text| line.contains(text));
     assert_eq!(lines.lines().filter(|line| !is_expected(line)).count(), 1, "{lines}");
@@ -180,16 +182,16 @@ fn the_warnings_of_a_machine_are_posted() {
 
     let faults = "mkdir -p var/lib/cluster-os/ssh_host_key/x; sed -i 's/=1$/=1-20200101/' etc/os-release";
     let faulty = site.plan(2).at_boot(faults).start();
-    site.receiver.awaits("n2: a new member");
+    site.receiver.await_post("n2: a new member");
     sender.run("node-agent guest add phone");
-    site.receiver.awaits("phone: a new guest");
-    sender.has_posted(&Kind::NewMember);
-    sender.has_posted(&Kind::NewGuest);
+    site.receiver.await_post("phone: a new guest");
+    sender.await_posted(&Kind::NewMember);
+    sender.await_posted(&Kind::NewGuest);
 
     faulty.run("echo '# mine' >/etc/cluster-os/units.d/mine.toml");
     // Other machines have the same image, so the post about its age names no node.
-    faulty.finds(" days old");
-    assert!(site.receiver.awaits(" days old").lines().any(|line| line.starts_with("the image 1-20200101 is ")));
+    faulty.await_finding(" days old");
+    assert!(site.receiver.await_post(" days old").lines().any(|line| line.starts_with("the image 1-20200101 is ")));
     for text in ["SSH has a temporary host key", "the edit of /etc/cluster-os/units.d/mine.toml"] {
         assert_shown(&site, &faulty, &sender, text);
     }
@@ -213,11 +215,11 @@ fn this_version_and_the_last_release_post_each_others_faults() {
             }
             if number == 1 { plan.settings(&site.alerts()).start() } else { plan.start() }
         });
-        connected(&machines);
+        await_connected(&machines);
 
         machines[1].run("echo 'networking: [' >>/etc/cluster-os/node.yaml");
         machines[1].run(FILL_DISK);
-        site.receiver.awaits("n2: the disk of /var is ");
-        assert!(site.receiver.awaits("/etc/cluster-os/node.yaml").contains("n2: unhealthy: "));
+        site.receiver.await_post("n2: the disk of /var is ");
+        assert!(site.receiver.await_post("/etc/cluster-os/node.yaml").contains("n2: unhealthy: "));
     }
 }

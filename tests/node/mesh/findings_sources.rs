@@ -6,7 +6,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
 use crate::machine::site::Site;
-use crate::machine::{Machine, connected, eventually, no_machines, succeeded};
+use crate::machine::{Machine, await_connected, eventually, no_machines, succeeded};
 use kit::need;
 
 const CRASH: &str = "without a shutdown";
@@ -32,12 +32,12 @@ const PANIC: &str = r"mkdir /run/appliance/pstore
 printf 'Panic#1 Part1\n<0>[ 9.1] Kernel panic - not syncing: test\n' >/run/appliance/pstore/dmesg-efi-1";
 
 #[track_caller]
-fn shows(machine: &Machine, text: &str) {
+fn await_status(machine: &Machine, text: &str) {
     eventually(&format!("the status has {text:?}"), || machine.status().contains(text));
 }
 
 #[track_caller]
-fn lacks(machine: &Machine, text: &str) {
+fn await_status_without(machine: &Machine, text: &str) {
     eventually(&format!("the status lacks {text:?}"), || {
         let status = machine.status();
         status.contains(&machine.name) && !status.contains(text)
@@ -67,8 +67,8 @@ fn each_kind_is_in_the_status_in_nodes_and_in_a_post() {
     let site = Site::new();
     let machines = [site.plan(1).settings(&site.alerts()).at_boot(DISKS).at_boot(PANIC).start(), site.plan(2).start()];
     let [machine, stolen] = &machines;
-    connected(&machines);
-    [CRASH, "repair stick", "damaged"].iter().for_each(|text| lacks(machine, text));
+    await_connected(&machines);
+    [CRASH, "repair stick", "damaged"].iter().for_each(|text| await_status_without(machine, text));
 
     stolen.power_off();
     machine.run(&format!("node-agent expel n2 && echo '[1,' >{STATE}/rollouts.json"));
@@ -81,13 +81,13 @@ fn each_kind_is_in_the_status_in_nodes_and_in_a_post() {
         "the disk /dev/sda (WD 7) fails its SMART check",
         "is too warm: 85 C",
     ] {
-        shows(machine, text);
-        machine.finds(text);
+        await_status(machine, text);
+        machine.await_finding(text);
         eventually(&format!("nodes has {text:?}"), || machine.shell("node-agent nodes").1.contains(text));
-        site.receiver.awaits(text);
+        site.receiver.await_post(text);
     }
 
-    machine.finds("accepts a repair stick with a key that the expelled n2 knew");
+    machine.await_finding("accepts a repair stick with a key that the expelled n2 knew");
     assert!(!machine.run("node-agent alerts").contains("repair stick"));
 
     let status = machine.status();
@@ -115,24 +115,24 @@ fn a_reboot_is_no_crash_and_keeps_a_failed_job_and_a_read_only_disk_hides_nothin
 
     kill_agent();
     node.shell("initctl start backup");
-    shows(&node, "the last run of the job backup has failed");
+    await_status(&node, "the last run of the job backup has failed");
     reboot(&node);
-    shows(&node, "the last run of the job backup has failed, before this boot");
+    await_status(&node, "the last run of the job backup has failed, before this boot");
 
     node.run("touch /var/works && initctl start backup");
-    lacks(&node, "backup");
+    await_status_without(&node, "backup");
     reboot(&node);
-    lacks(&node, "backup");
-    lacks(&node, CRASH);
+    await_status_without(&node, "backup");
+    await_status_without(&node, CRASH);
 
     node.power_off();
     node.power_on();
     eventually("the boot", || node.is_settled());
-    shows(&node, "it crashed, was killed or lost power");
+    await_status(&node, "it crashed, was killed or lost power");
 
     node.run(&format!("mount --bind {STATE} {STATE} && mount -o remount,bind,ro {STATE}{DISKS}"));
     kill_agent();
-    shows(&node, "fails its SMART check");
+    await_status(&node, "fails its SMART check");
     assert!(!node.path("var/lib/cluster-os/smart.json").exists());
 }
 
@@ -142,7 +142,7 @@ fn a_damaged_ledger_stops_the_channel_until_the_owner_removes_it() {
     need!(no_machines());
     let site = Site::new();
     let machine = site.plan(1).settings(&site.channel("0s")).start();
-    machine.settles_on("1");
+    machine.await_settled_on("1");
     machine.run(&format!("echo broken >{STATE}/upgrade-ledger.json"));
     site.release("a", "2", ":");
 
@@ -150,13 +150,13 @@ fn a_damaged_ledger_stops_the_channel_until_the_owner_removes_it() {
         || (machine.shell("node-agent upgrade --channel").2 + &machine.console()).contains("begins no upgrade");
     eventually("the refusal", refuses);
     assert!(machine.status().contains("/c: this machine has lost the list of blocked"), "{}", machine.status());
-    shows(&machine, &format!("rm -r {STATE}/upgrade-ledger.damaged"));
+    await_status(&machine, &format!("rm -r {STATE}/upgrade-ledger.damaged"));
     assert_eq!(machine.run(&format!("cat {STATE}/upgrade-ledger.damaged")), "broken\n");
     assert_eq!(machine.run("ls /esp/loader/entries").lines().count(), 1);
 
     machine.run(&format!("rm -r {STATE}/upgrade-ledger.damaged"));
-    machine.settles_on("2");
-    ["damaged", CRASH].iter().for_each(|text| lacks(&machine, text));
+    machine.await_settled_on("2");
+    ["damaged", CRASH].iter().for_each(|text| await_status_without(&machine, text));
 }
 
 /// Tags: long
@@ -169,14 +169,14 @@ fn a_machine_that_has_left_sends_nothing_and_the_new_key_ends_the_leak() {
     let machines =
         [with_urls(1, "/home"), site.plan(2), with_urls(3, "/own"), with_urls(4, "/own")].map(|it| it.start());
     let [home, by_cluster_yaml, by_node_yaml, _expelled] = &machines;
-    connected(&machines);
+    await_connected(&machines);
     succeeded("sharing", site.share("a", &[&home.address], &(site.laptop.login(&["a", "b"]) + &site.alerts())));
     eventually("n2 follows", || by_cluster_yaml.log("node-agent").contains(" is applied"));
 
     home.run("node-agent expel n4");
     for (machine, key) in [(by_cluster_yaml, [2; 32]), (by_node_yaml, [3; 32])] {
         set_key(machine, &STANDARD.encode(key));
-        shows(machine, "sends nothing to alerts.url and alerts.heartbeat of its former cluster");
+        await_status(machine, "sends nothing to alerts.url and alerts.heartbeat of its former cluster");
         assert!(machine.shell("node-agent alerts test").2.contains("former cluster"));
     }
 
@@ -186,9 +186,9 @@ fn a_machine_that_has_left_sends_nothing_and_the_new_key_ends_the_leak() {
     let home_requests = || count_requests(true);
     let other_requests = || count_requests(false);
     let of_others = other_requests();
-    shows(home, "repair stick");
+    await_status(home, "repair stick");
     set_key(home, home.run("node-agent invite --env | sed -n 's/^CLUSTER_AUTH_KEY=//p'").trim());
-    lacks(home, "repair stick");
+    await_status_without(home, "repair stick");
 
     // Four more requests of the remaining machine show that enough time has passed for the others to send theirs.
     let of_home = home_requests();

@@ -14,7 +14,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use crate::namespaces::{Agent, Node, no_wireguard, receive};
-use crate::router::connected;
+use crate::router::await_connected;
 use crate::running_node::{Gossip, Process, RunningNode, SETTLE_TIMEOUT};
 use kit::need;
 use kit::network::Namespace;
@@ -31,8 +31,12 @@ const DELIVERY_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// Why this host cannot run these tests; `None` if it can.
 pub fn no_firewall() -> Option<String> {
-    let lists = || Namespace::new().enter(|| Command::new("nft").args(["list", "ruleset"]).output());
-    no_wireguard().or_else(|| (!lists().is_ok_and(|nft| nft.status.success())).then(|| "no nftables".to_owned()))
+    if let Some(reason) = no_wireguard() {
+        return Some(reason);
+    }
+
+    let listing = Namespace::new().enter(|| Command::new("nft").args(["list", "ruleset"]).output());
+    if listing.is_ok_and(|nft| nft.status.success()) { None } else { Some("no nftables".to_owned()) }
 }
 
 /// Runs a shell script in the namespace, and returns its output. The script must succeed.
@@ -408,7 +412,7 @@ fn nodes_with_an_empty_list_form_a_mesh_in_which_every_port_is_open() {
     let two = start(two, NEIGHBOUR, 4501);
 
     wait_until("the join", EVENTUALLY, || two.cli(&["join", NODE]).0 == Some(0));
-    connected(&[&one, &two]);
+    await_connected(&[&one, &two]);
     assert!(one.node.reaches(&two.node));
     assert!(two.node.reaches_by_ipv6(&one.node));
 

@@ -6,7 +6,7 @@ use std::fs;
 use std::process::Stdio;
 
 use crate::machine::site::Site;
-use crate::machine::{connected, eventually, no_machines, release, succeeded};
+use crate::machine::{await_connected, eventually, no_machines, release, succeeded};
 use kit::need;
 
 /// The TZif file of a time zone that is always `hours` ahead of UTC.
@@ -28,7 +28,7 @@ fn the_first_cluster_yaml_takes_over_what_the_machines_have_in_common() {
     let plan = |number, own| site.plan(number).at_boot(image).settings(&common).settings(own).start();
     let machines = [plan(1, "upgrade: {wait: 1d}"), plan(2, "upgrade: {wait: 2d}")];
     let [first, second] = &machines;
-    connected(&machines);
+    await_connected(&machines);
 
     let mut file = String::new();
     eventually("the draft has only the common values", || {
@@ -59,8 +59,8 @@ fn the_forwarded_agent_signs_a_local_upgrade_file_and_no_download() {
     need!(no_machines());
     let site = Site::new();
     let machines = [1, 2].map(|number| site.plan(number).start());
-    connected(&machines);
-    machines.iter().for_each(|machine| machine.settles_on("1"));
+    await_connected(&machines);
+    machines.iter().for_each(|machine| machine.await_settled_on("1"));
     release::publish(&site.shared, "2", ":");
     let unsigned = fs::read(site.shared.join("new.upgrade")).expect("a release");
 
@@ -80,6 +80,6 @@ fn the_forwarded_agent_signs_a_local_upgrade_file_and_no_download() {
 
     let (_, out, err) = upgrade("/shared/new.upgrade");
     assert!(out.contains("n1: 2 is installed"), "{out}{err}");
-    machines.iter().for_each(|machine| machine.settles_on("2"));
+    machines.iter().for_each(|machine| machine.await_settled_on("2"));
     assert_eq!(fs::read(site.shared.join("new.upgrade")).expect("a release"), unsigned);
 }

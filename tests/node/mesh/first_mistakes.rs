@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use crate::internet::nft;
 use crate::machine::site::Site;
-use crate::machine::{Machine, Plan, connected, eventually, no_machines};
+use crate::machine::{Machine, Plan, await_connected, eventually, no_machines};
 use kit::{EVENTUALLY, need, wait_until};
 
 const NODE_YAML: &str = "etc/cluster-os/node.yaml";
@@ -138,7 +138,7 @@ fn with_refused_k3s(site: &Site, plan: Plan) -> Plan {
 /// Starts `N` containers, and waits until they are connected and healthy.
 fn containers<const N: usize>(site: &Site) -> [Machine; N] {
     let machines = std::array::from_fn(|index| site.plan(index as u8 + 1).container().start());
-    connected(&machines);
+    await_connected(&machines);
     for machine in &machines {
         eventually("it is healthy", || machine.shell("node-agent status --check").0 == Some(0));
     }
@@ -171,7 +171,7 @@ fn check((mistake, cause, notice): Case) {
 
     newcomer.correct();
     let all = [first, second, newcomer.machine];
-    connected(&all);
+    await_connected(&all);
     eventually(&format!("{mistake:?}: no finding is left"), || all.iter().all(has_no_finding));
 }
 
@@ -213,7 +213,7 @@ fn a_k3s_that_never_comes_up_is_first_starting_and_then_wrong() {
         thread::sleep(std::time::Duration::from_secs(5));
         says(&newcomer, "\nwrong      in Kubernetes this node is not ready; k3s has not come up in ")
     });
-    newcomer.finds("401 Unauthorized");
+    newcomer.await_finding("401 Unauthorized");
     assert_eq!(newcomer.shell("node-agent status --check").0, Some(1));
 }
 
@@ -234,7 +234,7 @@ fn a_node_that_was_stopped_or_has_left_says_so() {
     assert!(says(&first, "when it left"), "{}", first.status());
 
     second.run("initctl restart gossip");
-    connected(&[first, second]);
+    await_connected(&[first, second]);
 }
 
 #[test]

@@ -112,7 +112,7 @@ fn a_guest_survives_changes_of_the_cluster_until_it_is_removed() {
     let reviews = &cluster.expel(2, 3)["guests_to_review"];
     let phone = json!({ "guest": "phone", "concern": { "reason": "key-known", "node": name } });
     assert!(reviews.as_array().is_some_and(|all| all.contains(&phone)), "{reviews}");
-    cluster.shows(1, &format!("review the guest phone: the expelled {name} made its private key"));
+    cluster.await_status(1, &format!("review the guest phone: the expelled {name} made its private key"));
     drop(cluster.power_off(3));
     cluster.run(1, &["keys", "rotate"]);
     assert!(laptop.reaches(&cluster[1].node));
@@ -137,11 +137,11 @@ fn a_guest_whose_gateway_is_gone_is_reported_and_the_advice_renews_it() {
     let file = cluster.run(1, &["guest", "add", "laptop"]);
     cluster.run(1, &["leave"]);
     let gateway = cluster.power_off(1);
-    cluster.shows(2, &format!("its gateway {} is down", gateway.interface));
+    cluster.await_status(2, &format!("its gateway {} is down", gateway.interface));
     std::fs::remove_dir_all(gateway.root.join("var/lib/cluster-os")).expect("an empty disk");
     cluster.power_on(1, gateway);
     cluster.join(1, 2);
-    cluster.shows(2, "before it was reinstalled");
+    cluster.await_status(2, "before it was reinstalled");
 
     let list = cluster.run(2, &["guest", "list"]);
     let advice = list.split('\'').find_map(|part| part.strip_prefix("node-agent ")).expect("a command");
@@ -160,7 +160,8 @@ fn enabling_forwarding_again_causes_no_link_event() {
     node.namespace.enter(|| {
         block_on(forwarding::enable(&settings)).expect("forwarding");
         let mut events = Socket::new(NETLINK_ROUTE).expect("a socket");
-        events.bind_auto().and_then(|_| events.add_membership(libc::RTNLGRP_LINK)).expect("a subscription");
+        events.bind_auto().expect("an address");
+        events.add_membership(libc::RTNLGRP_LINK).expect("a subscription");
         block_on(forwarding::enable(&settings)).expect("forwarding");
         assert!(events.recv(&mut Vec::with_capacity(4096), libc::MSG_DONTWAIT).is_err());
     });

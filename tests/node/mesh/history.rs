@@ -27,12 +27,14 @@ fn expelled(cluster: &Cluster, number: u8) -> String {
 #[track_caller]
 pub fn compact(cluster: &Cluster, number: u8) {
     let bytes = || fs::metadata(cluster.path(number, "membership.json")).expect("the record").len();
-    let rotation_compacts = |_| {
+    for _ in 0..20 {
         let before = bytes();
         cluster.run(number, &["keys", "rotate", "--force"]);
-        bytes() < before / 2
-    };
-    assert!((0..20).any(rotation_compacts), "{}", cluster[number].log());
+        if bytes() < before / 2 {
+            return;
+        }
+    }
+    panic!("no compaction in 20 rotations: {}", cluster[number].log());
 }
 
 #[test]
@@ -64,7 +66,7 @@ fn expulsions_do_not_follow_an_invited_node() {
     let mut cluster = Cluster::new(2);
     let inviter = cluster.add(Node::with_key(NEW.1), Gossip::Ours);
     cluster.expel(1, 2);
-    cluster.shows(2, "has expelled this node");
+    cluster.await_status(2, "has expelled this node");
     move_to(&mut cluster, 2, inviter);
     move_to(&mut cluster, 1, inviter);
     assert_eq!(cluster.converge(&[1, 2, inviter], &[]), NEW.1);
@@ -104,7 +106,7 @@ fn a_compacted_record_serves_a_node_that_was_off_a_new_node_and_an_expelled_one(
 
     cluster.power_on(2, away);
     cluster.power_on(3, lost);
-    cluster.shows(3, "has expelled this node");
+    cluster.await_status(3, "has expelled this node");
 
     cluster.run(new, &["keys", "rotate"]);
     cluster.converge(&[1, 2, 4, new], &[3]);
@@ -118,11 +120,11 @@ fn a_cluster_that_still_uses_the_common_first_key_survives_its_invited_nodes_and
     let inviter = cluster.add(Node::new(), Gossip::Ours);
 
     cluster.expel(1, 2);
-    cluster.shows(2, "has expelled this node");
+    cluster.await_status(2, "has expelled this node");
 
     move_to(&mut cluster, 2, inviter);
     cluster.refused(1, &["join", &Router::address(inviter).to_string()]);
-    cluster.shows(inviter, "'node-agent keys rotate' in the inviting cluster");
+    cluster.await_status(inviter, "'node-agent keys rotate' in the inviting cluster");
 
     // The command cannot end, because node 2 takes no key before its new invitation.
     let _command = cluster.spawn(inviter, &["keys", "rotate", "--force"]);

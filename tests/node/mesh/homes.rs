@@ -39,17 +39,19 @@ impl TwoHomes {
         let internet = Internet::new();
         let homes = [internet.home(1, nat[0]), internet.home(2, nat[1])];
         let server = internet.server(Node::new(), 10);
-        let places = homes.iter().flat_map(|home| (10..10 + count).map(move |number| (home, number)));
-        let start = |(home, number): (&Home, u8)| {
-            let node = home.start(Node::new(), number, SERVER);
-            // A router keeps WireGuard's port only for the node that sends first.
-            let is_first_of_several = number == 10 && count > 1;
-            if is_first_of_several {
-                takes_path(&node, &server, None);
+
+        let mut inner = Vec::new();
+        for home in &homes {
+            for number in 10..10 + count {
+                let node = home.start(Node::new(), number, SERVER);
+                // A router keeps WireGuard's port only for the node that sends first.
+                let is_first_of_several = number == 10 && count > 1;
+                if is_first_of_several {
+                    await_path(&node, &server, None);
+                }
+                inner.push(node);
             }
-            node
-        };
-        let inner = places.map(start).collect();
+        }
         TwoHomes { internet, homes, server, inner }
     }
 
@@ -58,17 +60,21 @@ impl TwoHomes {
     #[track_caller]
     pub fn start_in_turn(nat: [Nat; 2], count: u8) -> TwoHomes {
         let mut cluster = TwoHomes::start(nat, 0);
-        for (home, host) in (10..10 + count).flat_map(|host| [(0, host), (1, host)]) {
-            let new = cluster.homes[home].start(Node::new(), host, SERVER);
-            cluster.nodes().into_iter().for_each(|old| all_reach_each_other(&[old, &new]));
-            cluster.inner.push(new);
+        for host in 10..10 + count {
+            for home in &cluster.homes {
+                let new = home.start(Node::new(), host, SERVER);
+                cluster.nodes().into_iter().for_each(|old| await_full_mesh(&[old, &new]));
+                cluster.inner.push(new);
+            }
         }
         cluster
     }
 
     /// The server, then the nodes of the homes.
     pub fn nodes(&self) -> Vec<&RunningNode> {
-        [&self.server].into_iter().chain(&self.inner).collect()
+        let mut nodes = vec![&self.server];
+        nodes.extend(&self.inner);
+        nodes
     }
 }
 
@@ -100,7 +106,7 @@ pub fn eventually(what: &str, nodes: &[&RunningNode], mut holds: impl FnMut() ->
 
 /// Waits until each node shows each other one as alive and connected, and reaches it.
 #[track_caller]
-pub fn all_reach_each_other(nodes: &[&RunningNode]) {
+pub fn await_full_mesh(nodes: &[&RunningNode]) {
     for from in nodes {
         for to in nodes.iter().filter(|to| to.node.key != from.node.key) {
             eventually(&format!("{} reaches {}", from.node.interface, to.node.interface), nodes, || {
@@ -113,7 +119,7 @@ pub fn all_reach_each_other(nodes: &[&RunningNode]) {
 
 /// Waits until both nodes use this relay, or the direct tunnel, and packets pass.
 #[track_caller]
-fn takes_path(one: &RunningNode, other: &RunningNode, via: Option<&RunningNode>) {
+fn await_path(one: &RunningNode, other: &RunningNode, via: Option<&RunningNode>) {
     let name = Value::from(via.map(|via| via.node.interface.as_str()));
     let has_path = |from, to| entry(from, to)["via"] == name && entry(from, to)["connected"] == true;
     eventually(&format!("the path via {name}"), &[one, other], || {
@@ -123,12 +129,12 @@ fn takes_path(one: &RunningNode, other: &RunningNode, via: Option<&RunningNode>)
 
 /// Waits until `from` reports `to` at this endpoint. A probe of the peer replaces the endpoint for a moment.
 #[track_caller]
-fn has_endpoint(from: &RunningNode, to: &RunningNode, endpoint: &str) {
+fn await_endpoint(from: &RunningNode, to: &RunningNode, endpoint: &str) {
     eventually(&format!("the endpoint {endpoint}"), &[from, to], || entry(from, to)["endpoint"] == endpoint);
 }
 
 #[track_caller]
-fn is_healthy(nodes: &[&RunningNode]) {
+fn await_healthy(nodes: &[&RunningNode]) {
     eventually("all are healthy", nodes, || nodes.iter().all(|node| node.check_health_and_tunnels().is_ok()));
 }
 
@@ -161,17 +167,17 @@ fn a_server_and_two_homes_reach_each_other_and_follow_a_new_public_address() {
     let cluster = TwoHomes::start([Nat::KeepsPorts; 2], 2);
     let started = Instant::now();
     let nodes = cluster.nodes();
-    all_reach_each_other(&nodes);
+    await_full_mesh(&nodes);
     eprintln!("all pairs reach each other {:?} after the last start", started.elapsed());
 
     let [one, neighbour, other, _] = &cluster.inner[..] else { unreachable!() };
-    takes_path(one, neighbour, None);
-    has_endpoint(one, neighbour, "192.168.1.11:51820");
+    await_path(one, neighbour, None);
+    await_endpoint(one, neighbour, "192.168.1.11:51820");
 
     // These two have the same private address.
-    takes_path(one, other, None);
-    has_endpoint(one, other, "203.0.113.2:51820");
-    is_healthy(&nodes);
+    await_path(one, other, None);
+    await_endpoint(one, other, "203.0.113.2:51820");
+    await_healthy(&nodes);
 
     // The address comes with a peer's heartbeat, which may be later than the tunnel.
     let mut status = String::new();
@@ -191,7 +197,7 @@ fn a_server_and_two_homes_reach_each_other_and_follow_a_new_public_address() {
     cluster.homes[0].renumber(3);
     let has_followed = || entry(other, one)["endpoint"].as_str().is_some_and(|at| at.starts_with("203.0.113.3:"));
     eventually("the other home follows", &nodes, has_followed);
-    all_reach_each_other(&nodes);
+    await_full_mesh(&nodes);
     assert!(laptop.reaches(&one.node));
     let (_, _, err) = other.cli(&["guest", "remove", "laptop"]);
     // Only the peer of a guest has no preshared key.
@@ -203,10 +209,10 @@ fn a_server_and_two_homes_reach_each_other_and_follow_a_new_public_address() {
 fn a_relay_carries_key_changes_and_is_replaced_when_it_fails() {
     need!(no_nat());
     let TwoHomes { internet, homes: _homes, server, mut inner } = TwoHomes::start([Nat::RandomPorts; 2], 1);
-    takes_path(&inner[0], &inner[1], Some(&server));
+    await_path(&inner[0], &inner[1], Some(&server));
     inner[0].restart_agent();
     let [one, other] = &inner[..] else { unreachable!() };
-    takes_path(one, other, Some(&server));
+    await_path(one, other, Some(&server));
     eventually("IPv6 is forwarded", &[one, other, &server], || one.node.reaches_by_ipv6(&other.node));
     let through = format!("through {}", server.node.interface);
     let shows = |arguments: &[&str], text: &str| one.cli(arguments).1.contains(text);
@@ -220,18 +226,18 @@ fn a_relay_carries_key_changes_and_is_replaced_when_it_fails() {
     second.join = SERVER;
     let second = RunningNode::start_with(second, "", Gossip::Ours, "firewall:\n  allow: [22]\n");
     let nodes = [&server, &second, one, other];
-    all_reach_each_other(&nodes);
+    await_full_mesh(&nodes);
 
     let keyring = |node: &RunningNode| kit::read(node.node.root.join("var/lib/cluster-os/keyring")).ok();
     let before = keyring(one);
     eventually("a rotation", &nodes, || keyring(one) != before || one.cli(&["keys", "rotate"]).0 == Some(0));
     eventually("one new key", &nodes, || nodes.iter().all(|node| keyring(node) == keyring(one)));
     assert_ne!(keyring(one), before);
-    all_reach_each_other(&nodes);
+    await_full_mesh(&nodes);
 
     drop(server.end());
-    takes_path(one, other, Some(&second));
-    is_healthy(&[&second, one, other]);
+    await_path(one, other, Some(&second));
+    await_healthy(&[&second, one, other]);
 }
 
 #[test]
@@ -249,7 +255,7 @@ fn a_server_behind_one_to_one_nat_needs_no_setting_and_is_blamed_if_it_drops_pac
         "table ip docker { chain forward { type filter hook forward priority 0; policy drop; }; }",
     );
     let [one, other] = homes.each_ref().map(|home| home.start(Node::new(), 10, SERVER));
-    all_reach_each_other(&[&server, &one]);
+    await_full_mesh(&[&server, &one]);
 
     let nodes = [&server, &one, &other];
     let advice = format!("no path to {}: {} does not forward", other.node.interface, server.node.interface);
@@ -257,8 +263,8 @@ fn a_server_behind_one_to_one_nat_needs_no_setting_and_is_blamed_if_it_drops_pac
     eventually("the health check warns", &nodes, || one.cli(&["status", "--check"]).1.contains(&advice));
 
     nft(&server.node.namespace, "delete table ip docker");
-    takes_path(&one, &other, Some(&server));
-    is_healthy(&nodes);
+    await_path(&one, &other, Some(&server));
+    await_healthy(&nodes);
 
     guest_file(&server, &nodes);
     eventually("invitations have the public address", &nodes, || {
@@ -268,7 +274,7 @@ fn a_server_behind_one_to_one_nat_needs_no_setting_and_is_blamed_if_it_drops_pac
     // Packets still pass when only the agent at the other end is silent.
     other.agent.signal(libc::SIGSTOP);
     eventually("the agent's outage", &[&one], || !entry(&one, &other)["outage"].is_null());
-    is_healthy(&[&one]);
+    await_healthy(&[&one]);
 }
 
 #[test]
@@ -287,5 +293,5 @@ fn a_closed_port_of_wireguard_is_named_on_both_sides_of_the_router() {
     });
 
     nft(&server.node.namespace, "delete table ip provider");
-    all_reach_each_other(&[&server, &inner]);
+    await_full_mesh(&[&server, &inner]);
 }

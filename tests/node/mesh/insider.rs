@@ -11,7 +11,7 @@ use clusteros_init::mesh::{Identity, Keyring, NodeId, Record, Subnet, WgKey};
 use serde_json::Value;
 
 use crate::namespaces::{Node, no_wireguard};
-use crate::router::{Insider, KEY, Router, Traffic, connected, peer, report};
+use crate::router::{Insider, KEY, Router, Traffic, await_connected, peer, report};
 use crate::running_node::RunningNode;
 use kit::need;
 use kit::{EVENTUALLY, wait_until};
@@ -19,7 +19,7 @@ use kit::{EVENTUALLY, wait_until};
 type Tags = BTreeMap<String, String>;
 
 /// Starts three connected nodes; the first one is the victim.
-pub fn three(router: &Router, victim: Node) -> [RunningNode; 3] {
+pub fn start_three_nodes(router: &Router, victim: Node) -> [RunningNode; 3] {
     let mut victim = Some(victim);
     let nodes = [1, 2, 3].map(|number| {
         let node = victim.take().unwrap_or_else(Node::new);
@@ -31,7 +31,7 @@ pub fn three(router: &Router, victim: Node) -> [RunningNode; 3] {
         let result = node.cli(&["join", &seed]);
         assert_eq!(result.0, Some(0), "{result:?}");
     }
-    connected(&nodes.iter().collect::<Vec<_>>());
+    await_connected(&nodes.iter().collect::<Vec<_>>());
     for node in &nodes {
         // The tag `st` says that a node is settled: it keeps its address in a conflict.
         wait_until("it is settled", EVENTUALLY, || tags(node).contains_key("st"));
@@ -47,7 +47,7 @@ pub fn tags(running: &RunningNode) -> Tags {
 }
 
 /// A new identity whose id is smaller than `than` if `smaller`, and larger otherwise.
-fn forged(seed: &mut u64, than: &NodeId, smaller: bool) -> Identity {
+fn forge_identity(seed: &mut u64, than: &NodeId, smaller: bool) -> Identity {
     loop {
         *seed += 1;
         let mut bytes = [0x5a; 32];
@@ -105,7 +105,7 @@ fn attempts(victim: &RunningNode) -> Vec<Attempt> {
 
     // The tags of a new identity, whose id is smaller or larger than the victim's, with a changed record.
     let mut forged_tags = |smaller: bool, name: &'static str, change: &dyn Fn(&mut Record)| {
-        let identity = forged(&mut seed, &id, smaller);
+        let identity = forge_identity(&mut seed, &id, smaller);
         let mut record = record(&identity, name);
         change(&mut record);
         record.tags(&identity, &keyring())
@@ -167,7 +167,7 @@ fn attempts(victim: &RunningNode) -> Vec<Attempt> {
 fn the_clusters_key_alone_gives_no_access_to_a_member() {
     need!(no_wireguard());
     let router = Router::new();
-    let running_nodes = three(&router, Node::new());
+    let running_nodes = start_three_nodes(&router, Node::new());
     let [victim, others @ ..] = &running_nodes;
     let mut insider = Insider::new(&router, 4);
     let all = [1, 2, 3].map(Router::address);
@@ -195,7 +195,7 @@ fn the_clusters_key_alone_gives_no_access_to_a_member() {
     // The insider uses the victim's name: first with the victim's record, then with a record of another identity.
     let name = victim.node.interface.as_str();
     let mut seed = 1000;
-    let mine = forged(&mut seed, &tags(victim)["id"].parse().expect("an id"), true);
+    let mine = forge_identity(&mut seed, &tags(victim)["id"].parse().expect("an id"), true);
     insider.join(name, &tags(victim), &key, &all);
     insider.join(name, &record(&mine, name).tags(&mine, &keyring()), &key, &all);
 
@@ -240,7 +240,7 @@ fn without_the_clusters_key_nothing_gets_in() {
     need!(no_wireguard());
 
     let router = Router::new();
-    let running_nodes = three(&router, Node::new());
+    let running_nodes = start_three_nodes(&router, Node::new());
     let [victim, other, _] = &running_nodes;
     let traffic = Traffic::begin(other, victim);
     let mut insider = Insider::new(&router, 4);

@@ -13,9 +13,17 @@ pub const SERVER: &str = "203.0.113.10";
 
 /// Why this host cannot run the routers; `None` if it can.
 pub fn no_nat() -> Option<String> {
+    if let Some(reason) = no_wireguard() {
+        return Some(reason);
+    }
+
     let rules = "table ip nat { chain post { type nat hook postrouting priority 100; masquerade; }; }";
-    let loads = || Namespace::new().enter(|| Command::new("nft").arg(rules).status()).is_ok_and(|end| end.success());
-    no_wireguard().or_else(|| (!loads()).then(|| "no nft, or the kernel has no NAT in nftables".to_owned()))
+    let loaded = Namespace::new().enter(|| Command::new("nft").arg(rules).status());
+    if loaded.is_ok_and(|status| status.success()) {
+        None
+    } else {
+        Some("no nft, or the kernel has no NAT in nftables".to_owned())
+    }
 }
 
 /// How a router translates.

@@ -86,7 +86,7 @@ impl InvitedNode {
 
     /// Waits until both nodes have the other as a peer, and a packet has passed their tunnel.
     #[track_caller]
-    fn connects(&self, other: &InvitedNode) {
+    fn await_tunnel(&self, other: &InvitedNode) {
         for (one, two) in [(self, other), (other, self)] {
             let has_peer = || one.text("run/cluster-os/peers.json").contains(&format!("\"{}\"", two.node.address));
             assert!(within(EVENTUALLY, has_peer), "no peer: {}", one.text("log"));
@@ -95,7 +95,7 @@ impl InvitedNode {
     }
 
     /// Starts k3s, and returns its role and its token.
-    fn k3s(&self) -> (String, String) {
+    fn start_k3s(&self) -> (String, String) {
         self.run(&["k3s"]);
         (self.text("bin/k3s.role").trim().to_owned(), self.text("run/cluster-os/k3s-token"))
     }
@@ -110,29 +110,29 @@ fn after_a_rotation_an_invitation_joins_the_mesh_and_k3s() {
          WIREGUARD_PORT=51000\n"
     );
     let first = InvitedNode::start(&router, 1, "", &variables);
-    assert_eq!(first.k3s(), ("server".to_owned(), TOKEN.to_owned()));
+    assert_eq!(first.start_k3s(), ("server".to_owned(), TOKEN.to_owned()));
     let before = first.run(&["invite"]);
     assert!(before.contains(KEY), "{before}");
     let second = InvitedNode::start(&router, 2, &before, "");
-    second.connects(&first);
+    second.await_tunnel(&first);
 
     first.run(&["keys", "rotate"]);
     let yaml = first.run(&["invite"]);
     assert!(yaml.contains("clusteros1."), "{yaml}");
     assert!(!yaml.contains(KEY), "{yaml}");
     let mut third = InvitedNode::start(&router, 3, &yaml, "");
-    third.connects(&first);
-    third.connects(&second);
+    third.await_tunnel(&first);
+    third.await_tunnel(&second);
 
     // The inviting node has joined by an invitation itself, and is switched off before the new one boots.
     let variables = third.run(&["invite", "--env"]);
     let targets = [3, 1, 2].map(|number| format!("{}:7000", Router::address(number))).join(",");
     assert!(variables.contains(&format!("\nNODE_JOIN={targets}\n")), "{variables}");
-    assert_eq!(third.k3s(), ("agent".to_owned(), TOKEN.to_owned()));
+    assert_eq!(third.start_k3s(), ("agent".to_owned(), TOKEN.to_owned()));
     third.processes.clear();
     let fourth = InvitedNode::start(&router, 4, "", &variables);
-    fourth.connects(&first);
-    assert_eq!(fourth.k3s(), ("agent".to_owned(), TOKEN.to_owned()));
+    fourth.await_tunnel(&first);
+    assert_eq!(fourth.start_k3s(), ("agent".to_owned(), TOKEN.to_owned()));
 
     let join_key = variables.lines().find_map(|line| line.strip_prefix("CLUSTER_AUTH_KEY=")).expect("a key");
     for invited in [&first, &third, &fourth] {

@@ -13,8 +13,8 @@ use serde_json::json;
 use sha2::{Digest, Sha256};
 
 use crate::machine::site::Site;
-use crate::machine::{Machine, Plan, connected, eventually, no_machines, succeeded};
-use crate::trial::{install_briefly, rolls_back};
+use crate::machine::{Machine, Plan, await_connected, eventually, no_machines, succeeded};
+use crate::trial::{assert_rolls_back, install_briefly};
 use kit::need;
 
 const FIRST: &str = "1.34.2";
@@ -90,14 +90,14 @@ fn plan(site: &Site, number: u8, role: &str) -> Plan {
 fn cluster<const N: usize>(site: &Site, roles: [&str; N]) -> [Machine; N] {
     offer_k3s(site, FIRST);
     let machines = std::array::from_fn(|index| plan(site, index as u8 + 1, roles[index]).start());
-    connected(&machines);
-    machines.iter().for_each(|machine| awaits(machine, FIRST));
+    await_connected(&machines);
+    machines.iter().for_each(|machine| await_k3s(machine, FIRST));
     machines
 }
 
 /// Waits until the machine runs this version of k3s.
 #[track_caller]
-fn awaits(machine: &Machine, version: &str) {
+fn await_k3s(machine: &Machine, version: &str) {
     let runs = || machine.shell("systemctl is-active k3s && wget -q -O - http://127.0.0.1:6443/version").1;
     eventually(&format!("{} runs {version}", machine.name), || runs().contains(&format!("v{version}+")));
 }
@@ -138,7 +138,7 @@ fn a_broken_k3s_stops_at_the_first_server_and_only_a_patch_release_goes_back() {
 
     share(&site, &machines[0], "1.34.13");
     machines.iter().for_each(|machine| await_status(machine, "it keeps restarting"));
-    machines.iter().for_each(|machine| awaits(machine, FIRST));
+    machines.iter().for_each(|machine| await_k3s(machine, FIRST));
 
     share(&site, &machines[0], "1.35.13");
     let stuck = first_to_try(&site, &machines, "1.35.13");
@@ -173,7 +173,7 @@ fn a_k3s_that_starts_no_pod_goes_back_and_reaches_no_second_machine() {
         std::thread::sleep(Duration::from_secs(5));
         first.status().contains("no new pod starts on this node")
     });
-    machines.iter().for_each(|machine| awaits(machine, FIRST));
+    machines.iter().for_each(|machine| await_k3s(machine, FIRST));
     assert_eq!(starters(&site, "1.34.14").len(), 1);
     eventually("the probe is removed", || first.run(&format!("ls {agent}/pod-manifests")).is_empty());
 }
@@ -200,10 +200,10 @@ fn start_with_list(site: &Site, number: u8, role: &str) -> Machine {
 }
 
 #[track_caller]
-fn boots_into(machine: &Machine, version: &str) {
+fn power_cycle_into(machine: &Machine, version: &str) {
     machine.power_off();
     machine.power_on();
-    awaits(machine, version);
+    await_k3s(machine, version);
 }
 
 #[test]
@@ -212,18 +212,18 @@ fn the_list_of_the_image_brings_k3s_and_each_patch_release_to_the_servers_first(
     let site = Site::new();
     write_release_list(&site, &[FIRST]);
     let server = start_with_list(&site, 1, "server");
-    awaits(&server, FIRST);
+    await_k3s(&server, FIRST);
 
     write_release_list(&site, &["1.35.1", FIRST]);
     let agent = start_with_list(&site, 2, "agent");
-    awaits(&agent, FIRST);
+    await_k3s(&agent, FIRST);
 
     write_release_list(&site, &["1.35.1", "1.34.5"]);
-    boots_into(&agent, FIRST);
+    power_cycle_into(&agent, FIRST);
     await_status(&agent, "the servers take k3s 1.34.5 first");
     agent.run("node-agent status --check");
-    boots_into(&server, "1.34.5");
-    awaits(&agent, "1.34.5");
+    power_cycle_into(&server, "1.34.5");
+    await_k3s(&agent, "1.34.5");
     assert_eq!(starters(&site, "1.34.5"), ["n1", "n2"]);
 
     let edit = |minor: &str| {
@@ -233,8 +233,8 @@ fn the_list_of_the_image_brings_k3s_and_each_patch_release_to_the_servers_first(
     assert_eq!(code, Some(78), "{err}");
     assert!(err.contains("lists no k3s 1.36"), "{err}");
     succeeded("the next minor version", edit("1.35"));
-    awaits(&server, "1.35.1");
-    awaits(&agent, "1.35.1");
+    await_k3s(&server, "1.35.1");
+    await_k3s(&agent, "1.35.1");
     assert_eq!(starters(&site, "1.35.1"), ["n1", "n2"]);
 }
 
@@ -244,7 +244,7 @@ fn a_broken_patch_release_of_the_list_stops_at_the_first_server() {
     let site = Site::new();
     write_release_list(&site, &[FIRST]);
     let machines = [1, 2].map(|number| start_with_list(&site, number, "server"));
-    machines.iter().for_each(|machine| awaits(machine, FIRST));
+    machines.iter().for_each(|machine| await_k3s(machine, FIRST));
 
     write_release_list(&site, &["1.34.13"]);
     machines.iter().for_each(Machine::power_off);
@@ -254,11 +254,11 @@ fn a_broken_patch_release_of_the_list_stops_at_the_first_server() {
     for machine in machines.iter().filter(|machine| machine.name != first.name) {
         await_status(machine, &format!("k3s 1.34.13 has failed on {}", first.name));
     }
-    machines.iter().for_each(|machine| awaits(machine, FIRST));
+    machines.iter().for_each(|machine| await_k3s(machine, FIRST));
     assert_eq!(starters(&site, "1.34.13").len(), 1);
 
     write_release_list(&site, &["1.35.1"]);
-    boots_into(first, FIRST);
+    power_cycle_into(first, FIRST);
     await_status(first, "k3s 1.34 gets no more security fixes");
     // The other server still has the list with the broken release.
     let nodes = first.shell("node-agent nodes --json").1.replace([' ', '\n'], "");
@@ -277,7 +277,7 @@ fn a_trial_outlasts_a_power_cut() {
     server.power_on();
 
     await_status(&machines[1], "it keeps restarting");
-    awaits(server, FIRST);
+    await_k3s(server, FIRST);
     assert_eq!(starters(&site, "1.34.13"), ["n1"]);
 }
 
@@ -299,7 +299,7 @@ fn the_server_goes_first_and_skips_no_minor_version() {
     await_status(&agent, "skips a minor version");
 
     share(&site, &agent, "1.35.1");
-    awaits(&agent, "1.35.1");
+    await_k3s(&agent, "1.35.1");
     assert_eq!(starters(&site, "1.35.1"), ["n1", "n2"]);
     assert!(starters(&site, "1.36.1").is_empty());
 }
@@ -313,7 +313,7 @@ fn an_agent_waits_for_a_server_that_overrides_the_binary() {
     let capabilities = own.split_once("roles: {").expect("the section").1;
     server.node_yaml = server.node_yaml.replace("[server]}\n", &format!("[server], {capabilities}"));
     let machines = [server.start(), plan(&site, 2, "agent").start()];
-    machines.iter().for_each(|machine| awaits(machine, FIRST));
+    machines.iter().for_each(|machine| await_k3s(machine, FIRST));
 
     share(&site, &machines[0], "1.35.1");
     await_status(&machines[1], "too new for a server that runs 1.34.2");
@@ -327,7 +327,7 @@ fn a_reinstalled_first_server_joins_although_it_knows_no_node() {
     offer_k3s(&site, FIRST);
     let machines = [plan(&site, 1, "server").at_boot(WIPE).start(), plan(&site, 2, "server").start()];
     let [first, second] = &machines;
-    machines.iter().for_each(|machine| awaits(machine, FIRST));
+    machines.iter().for_each(|machine| await_k3s(machine, FIRST));
     assert!(first.run("cat /etc/rancher/k3s/config.yaml").contains("cluster-init"));
 
     first.power_off();
@@ -335,7 +335,7 @@ fn a_reinstalled_first_server_joins_although_it_knows_no_node() {
     fs::write(site.shared.join("wipe"), "").expect("a file");
     first.power_on();
 
-    awaits(first, FIRST);
+    await_k3s(first, FIRST);
     let yaml = first.run("cat /etc/rancher/k3s/config.yaml");
     assert!(yaml.contains("server: \"https://"), "{yaml}");
     assert!(!yaml.contains("cluster-init"), "{yaml}");
@@ -348,8 +348,8 @@ fn a_reinstalled_first_server_waits_for_a_server_that_gossip_has_forgotten() {
     offer_k3s(&site, FIRST);
     let machines = [plan(&site, 1, "server").at_boot(WIPE), plan(&site, 2, "server"), site.plan(3)].map(Plan::start);
     let [first, second, third] = &machines;
-    connected(&machines);
-    [first, second].into_iter().for_each(|machine| awaits(machine, FIRST));
+    await_connected(&machines);
+    [first, second].into_iter().for_each(|machine| await_k3s(machine, FIRST));
 
     machines.iter().for_each(Machine::power_off);
     fs::write(site.shared.join("wipe"), "").expect("a file");
@@ -357,7 +357,7 @@ fn a_reinstalled_first_server_waits_for_a_server_that_gossip_has_forgotten() {
     eventually("it waits", || first.console().contains("Kubernetes may be n2; start that node"));
 
     second.power_on();
-    awaits(first, FIRST);
+    await_k3s(first, FIRST);
     assert!(!first.run("cat /etc/rancher/k3s/config.yaml").contains("cluster-init"));
 }
 
@@ -379,7 +379,7 @@ fn a_first_server_with_a_join_key_or_seeds_waits_for_its_cluster() {
     need!(no_machines());
     let site = Site::new();
     let first = founder(&site, 1).start();
-    awaits(&first, FIRST);
+    await_k3s(&first, FIRST);
     first.power_off();
 
     let [mut invited, seeded] = [2, 3].map(|number| {
@@ -398,7 +398,7 @@ fn a_first_server_with_a_join_key_or_seeds_waits_for_its_cluster() {
     eventually("the long wait", || invited.console().contains("has 300 s to find this node"));
 
     first.power_on();
-    awaits(&invited, FIRST);
+    await_k3s(&invited, FIRST);
     assert!(!invited.run("cat /etc/rancher/k3s/config.yaml").contains("cluster-init"));
 }
 
@@ -413,18 +413,18 @@ fn a_second_kubernetes_is_joined_by_no_node_and_the_remedy_ends_it() {
         let mut plan = founder(&site, number).settings(&site.alerts());
         plan.node_yaml = plan.node_yaml.replace("n2, bootstrap_peers: [203.0.113.1]", "n2, bootstrap: true");
         let machine = plan.start();
-        awaits(&machine, FIRST);
+        await_k3s(&machine, FIRST);
         machine
     };
     let machines = [start_founder(1, new_ca), start_founder(2, old_ca), plan(&site, 3, "agent").start()];
     let [new, old, agent] = &machines;
-    awaits(agent, FIRST);
+    await_k3s(agent, FIRST);
 
     old.run(&format!("node-agent join {}", new.address));
-    connected(&machines);
+    await_connected(&machines);
     let text = "two Kubernetes clusters: that of n1 is newer than that of n2";
     [new, old].into_iter().for_each(|machine| await_status(machine, text));
-    site.receiver.awaits(text);
+    site.receiver.await_post(text);
 
     // Without its CA the agent counts as a new node. It must join the older cluster, although the server that it has
     // stored is that of the newer one.
@@ -449,7 +449,7 @@ fn an_outdated_record_of_the_k3s_version_does_not_block_the_start() {
     let site = Site::new();
     offer_k3s(&site, "1.36.1");
     let machine = founder(&site, 1).at_boot("[ ! -e shared/newer ] || ln -sf /shared/1.36.1 usr/bin/k3s").start();
-    awaits(&machine, FIRST);
+    await_k3s(&machine, FIRST);
 
     fs::write(site.shared.join("newer"), "").expect("a file");
     reboot(&machine);
@@ -460,7 +460,7 @@ fn an_outdated_record_of_the_k3s_version_does_not_block_the_start() {
     let _k3s = machine.spawn("k3s server");
     eventually("it runs", || machine.shell("netstat -ltn | grep -q :6443").0 == Some(0));
     reboot(&machine);
-    awaits(&machine, "1.36.1");
+    await_k3s(&machine, "1.36.1");
     await_status(&machine, "k3s has started unchecked");
 }
 
@@ -470,12 +470,12 @@ fn an_image_whose_own_k3s_is_refused_is_rolled_back() {
     let site = Site::new();
     offer_k3s(&site, "1.36.1");
     let machine = founder(&site, 1).start();
-    awaits(&machine, FIRST);
+    await_k3s(&machine, FIRST);
 
     install_briefly(&site, &machine, "2", "ln -sf /shared/1.36.1 usr/bin/k3s");
-    let told = rolls_back(&machine, "2", Check::K3sSupply);
+    let told = assert_rolls_back(&machine, "2", Check::K3sSupply);
     assert!(told.contains("first upgrade to the newest k3s 1.35"), "{told}");
-    awaits(&machine, FIRST);
+    await_k3s(&machine, FIRST);
     assert!(starters(&site, "1.36.1").is_empty());
 }
 
@@ -493,7 +493,7 @@ fn a_k3s_restart_that_breaks_logins_is_reported() {
     need!(no_machines());
     let site = Site::new();
     let machine = founder(&site, 1).start();
-    awaits(&machine, FIRST);
+    await_k3s(&machine, FIRST);
 
     fs::write(site.shared.join("breaks-logins"), "").expect("a file");
     change_address(&machine);
@@ -514,19 +514,19 @@ fn a_failed_restart_for_a_new_address_is_reported_and_holds_back_the_next_node()
     let site = Site::new();
     let machines = [founder(&site, 1), plan(&site, 2, "agent")].map(|plan| plan.settings(&site.alerts()).start());
     let [server, agent] = &machines;
-    connected(&machines);
-    machines.iter().for_each(|machine| awaits(machine, FIRST));
+    await_connected(&machines);
+    machines.iter().for_each(|machine| await_k3s(machine, FIRST));
 
     fs::write(site.shared.join("broken"), "").expect("a file");
     change_address(agent);
-    site.receiver.awaits("since its restart for a new address");
+    site.receiver.await_post("since its restart for a new address");
 
-    connected(&machines);
+    await_connected(&machines);
     change_address(server);
     eventually("the server waits", || {
         server.log("node-agent").contains("n2 has no working k3s since the same restart")
     });
-    awaits(server, FIRST);
+    await_k3s(server, FIRST);
 
     fs::remove_file(site.shared.join("broken")).expect("removed");
     agent.run("initctl restart k3s --wait");

@@ -27,7 +27,7 @@ fn running_it_again_changes_nothing() {
 
     for node in [&one, &two] {
         let (mut agent, _) = node.up();
-        assert!(agent.ended().success(), "{}", agent.log());
+        assert!(agent.await_exit().success(), "{}", agent.log());
     }
 
     one.reconcile(&[two.peer("192.0.2.2:51820")]);
@@ -96,7 +96,7 @@ fn setting_the_clamped_private_key_again_keeps_the_session() {
     // The same key, unclamped, does end the session.
     key[0] |= 0b0000_0111;
     send(&key);
-    assert!(handshake() > before, "the session is the old one: is there anything to clamp for?");
+    assert!(handshake() > before, "the unclamped key has kept the session, so clamping is not needed");
 }
 
 #[test]

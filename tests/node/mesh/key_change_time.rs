@@ -30,6 +30,7 @@ fn a_change_of_the_key() {
         for ((command, remaining), times) in commands.iter().zip(&mut times) {
             let before = cluster.keyring(1);
             let started = Instant::now();
+            // The nodes that are never expelled take turns at running the commands.
             cluster.run(1 + last % nodes, command);
             times.push(started.elapsed());
 

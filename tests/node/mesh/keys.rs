@@ -150,7 +150,7 @@ fn assert_keys_command(running: &RunningNode, arguments: &[&str], expected: &str
 }
 
 /// Changes the key step by step, and then by one command.
-fn the_key_changes(second: Gossip) {
+fn change_key_under_traffic(second: Gossip) {
     let cluster = cluster(second);
     let [one, two] = &cluster;
     let before = peer(one);
@@ -229,14 +229,14 @@ fn the_key_changes(second: Gossip) {
 #[test]
 fn the_clusters_key_changes_and_nothing_is_lost() {
     need!(no_wireguard());
-    the_key_changes(Gossip::Ours);
+    change_key_under_traffic(Gossip::Ours);
 }
 
 /// Tags: host
 #[test]
 fn the_clusters_key_changes_beside_serf() {
     need!(no_wireguard().or_else(no_serf));
-    the_key_changes(Gossip::Serf);
+    change_key_under_traffic(Gossip::Serf);
 }
 
 /// Tags: host

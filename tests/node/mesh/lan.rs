@@ -10,7 +10,7 @@ use clusteros_init::cluster::{Member, Status};
 
 use crate::namespaces::{Node, block_on, no_wireguard};
 use crate::roaming::try_members;
-use crate::router::connected;
+use crate::router::await_connected;
 use crate::running_node::{Gossip, RunningNode};
 use kit::need;
 use kit::network::Namespace;
@@ -78,7 +78,7 @@ fn the_first_node_of_a_network_says_that_it_searches_and_is_healthy() {
     assert!(out.contains("; searching for other nodes for "), "{out}{err}");
 
     let second = start_node(&switch, 2, "lan");
-    connected(&[&first, &second]);
+    await_connected(&[&first, &second]);
 
     for running in [&first, &second] {
         let status = running.cli(&["status"]).1;
@@ -98,7 +98,7 @@ fn renumbered(join: &'static str) -> (Switch, [RunningNode; 3]) {
             assert_eq!(running.cli(&["join", "198.51.100.11"]).0, Some(0));
         }
     }
-    connected(&running_nodes.iter().collect::<Vec<_>>());
+    await_connected(&running_nodes.iter().collect::<Vec<_>>());
 
     let router = Ipv4Addr::new(203, 0, 113, 1);
     switch.0.run(&format!("ip address add {router}/24 dev switch"));
@@ -126,7 +126,7 @@ fn nodes_whose_addresses_all_change_at_once_find_each_other_on_their_network() {
     // minute later.
     wait_until("they are together again", RECONNECT_TIME, || all_reconnected(&running_nodes));
     eprintln!("together after {:.1?}", began.elapsed());
-    connected(&running_nodes.iter().collect::<Vec<_>>());
+    await_connected(&running_nodes.iter().collect::<Vec<_>>());
     assert!(running_nodes[0].node.reaches(&running_nodes[2].node));
 }
 
@@ -146,5 +146,5 @@ fn nodes_whose_addresses_all_change_at_once_say_what_to_type() {
         assert_eq!(result.0, Some(0), "{result:?}");
     }
     wait_until("they are together again", EVENTUALLY, || all_reconnected(&running_nodes));
-    connected(&running_nodes.iter().collect::<Vec<_>>());
+    await_connected(&running_nodes.iter().collect::<Vec<_>>());
 }

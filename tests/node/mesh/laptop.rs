@@ -18,11 +18,19 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Why this host cannot run a guest; `None` if it can.
 pub fn no_laptop() -> Option<String> {
+    if let Some(reason) = no_wireguard() {
+        return Some(reason);
+    }
+
     // Only `--version` is safe: wireguard-go takes any other option for the name of an interface, and creates it.
-    let lacks =
-        |program: &str| Command::new(program).arg("--version").output().is_err().then(|| format!("no {program}"));
-    let lacks_fallback = || if no_kernel_wireguard().is_some() { lacks("wireguard-go") } else { None };
-    no_wireguard().or_else(|| lacks("wg-quick")).or_else(lacks_fallback)
+    let lacks = |program: &str| Command::new(program).arg("--version").output().is_err();
+    if lacks("wg-quick") {
+        return Some("no wg-quick".to_owned());
+    }
+    if no_kernel_wireguard().is_some() && lacks("wireguard-go") {
+        return Some("no wireguard-go".to_owned());
+    }
+    None
 }
 
 /// A computer whose tunnel ends with the test.
@@ -76,7 +84,7 @@ impl Laptop {
         let Some(client) = client else { return false };
         let carries = |mut from: &TcpStream, mut to: &TcpStream| {
             to.set_read_timeout(Some(CONVERGENCE)).expect("a timeout");
-            from.write_all(&[7; 4000]).and_then(|()| to.read_exact(&mut [0; 4000])).is_ok()
+            from.write_all(&[7; 4000]).is_ok() && to.read_exact(&mut [0; 4000]).is_ok()
         };
         // The listener may also have connections from attempts that timed out on the laptop, so each is tried.
         let mut accepted = listener.incoming().flatten();

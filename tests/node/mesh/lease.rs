@@ -6,7 +6,7 @@
 use std::fs;
 
 use crate::machine::site::Site;
-use crate::machine::{Machine, connected, eventually, no_machines, succeeded};
+use crate::machine::{Machine, await_connected, eventually, no_machines, succeeded};
 use kit::need;
 use kit::write_program;
 
@@ -37,7 +37,7 @@ fn start<const N: usize>(site: &Site, roles: [&str; N]) -> [Machine; N] {
             .at_boot(if roles[at] == "server" { "mkdir -p var/lib/rancher/k3s/server/db/etcd/member/wal" } else { "" })
             .start()
     });
-    connected(&machines);
+    await_connected(&machines);
     machines
 }
 
@@ -57,7 +57,7 @@ fn started_with(site: &Site, value: &str) -> Vec<String> {
 }
 
 #[track_caller]
-fn says(machine: &Machine, text: &str) {
+fn await_status(machine: &Machine, text: &str) {
     eventually(&format!("{} says {text:?}", machine.name), || machine.status().contains(text));
 }
 
@@ -70,7 +70,7 @@ fn a_wrong_option_stops_at_the_first_machine_and_no_change_of_keys_brings_it_bac
 
     share(&site, &agent, &["a", "b"], "tpyo");
     let failure = "version 1 (k3s.agent.snapshotter) has failed on n2: the unit k3s keeps restarting";
-    [&agent, &server].into_iter().for_each(|machine| says(machine, failure));
+    [&agent, &server].into_iter().for_each(|machine| await_status(machine, failure));
     eventually("k3s runs again", || {
         server.shell("initctl status k3s && ! grep tpyo /etc/cluster-os/node.yaml").0 == Some(0)
     });
@@ -80,9 +80,9 @@ fn a_wrong_option_stops_at_the_first_machine_and_no_change_of_keys_brings_it_bac
     share(&site, &server, &["a"], "tpyo");
     for machine in [&agent, &server] {
         eventually("the removed key is refused", || site.ssh("b", machine, "true").0 != Some(0));
-        says(machine, failure);
+        await_status(machine, failure);
     }
-    site.receiver.awaits(failure);
+    site.receiver.await_post(failure);
     assert_eq!(started_with(&site, "tpyo"), [""; 0]);
 }
 
@@ -92,12 +92,12 @@ fn a_stopped_version_outlasts_a_power_cut_and_is_tried_again_on_request() {
     let site = Site::new();
     let [server] = start(&site, ["server"]);
     share(&site, &server, &["a"], "tpyo");
-    says(&server, "has failed on n1");
+    await_status(&server, "has failed on n1");
 
     server.power_off();
     fs::write(site.shared.join("tolerant"), "").expect("a file");
     server.power_on();
-    says(&server, "has failed on n1");
+    await_status(&server, "has failed on n1");
     eventually("a login", || site.ssh("a", &server, "true").0 == Some(0));
 
     let said = share(&site, &server, &["a"], "tpyo");
@@ -111,11 +111,11 @@ fn a_wrong_option_in_node_yaml_is_rolled_back_in_spite_of_a_power_cut() {
     let site = Site::new();
     let [server] = start(&site, ["server"]);
     server.run("(cat /config/node.yaml; echo 'k3s: {agent: {snapshotter: tpyo}}') | node-agent config apply -");
-    says(&server, "a change of node.yaml is on trial");
+    await_status(&server, "a change of node.yaml is on trial");
 
     server.power_off();
     server.power_on();
-    says(&server, "a change of node.yaml was rolled back: the unit k3s");
+    await_status(&server, "a change of node.yaml was rolled back: the unit k3s");
     eventually("the former file is back", || {
         server.shell("grep tpyo /config/failed.yaml && ! grep tpyo /config/node.yaml && initctl status k3s").0
             == Some(0)
@@ -128,10 +128,10 @@ fn no_server_restarts_while_one_of_three_is_off() {
     let site = Site::new();
     let machines = start(&site, ["server"; 3]);
     machines[2].power_off();
-    machines[..2].iter().for_each(|machine| says(machine, "failed"));
+    machines[..2].iter().for_each(|machine| await_status(machine, "failed"));
 
     share(&site, &machines[0], &["a"], "native");
-    machines[..2].iter().for_each(|machine| says(machine, "etcd would lose its quorum without this server"));
+    machines[..2].iter().for_each(|machine| await_status(machine, "etcd would lose its quorum without this server"));
     let edit = "(cat /config/node.yaml; echo 'k3s: {server: {v: 1}}') | node-agent config apply -";
     let (code, _, error) = machines[0].shell(edit);
     assert_eq!(code, Some(1), "{error}");

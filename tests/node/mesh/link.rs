@@ -11,9 +11,17 @@ pub const BURST_BYTES: u32 = 4096;
 
 /// Why this host cannot limit a link; `None` if it can.
 pub fn no_limits() -> Option<String> {
+    if let Some(reason) = no_network() {
+        return Some(reason);
+    }
+
     let add = || Command::new("tc").args("qdisc add dev lo root tbf rate 1mbit burst 4k limit 4k".split(' ')).output();
-    let works = || Namespace::new().enter(add).is_ok_and(|output| output.status.success());
-    no_network().or_else(|| (!works()).then(|| "no tc, or the kernel has no tbf".to_owned()))
+    let added = Namespace::new().enter(add);
+    if added.is_ok_and(|output| output.status.success()) {
+        None
+    } else {
+        Some("no tc, or the kernel has no tbf".to_owned())
+    }
 }
 
 /// The limits of one direction of a link. They count whole Ethernet frames.

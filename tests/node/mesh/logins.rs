@@ -4,7 +4,7 @@ use std::process::Stdio;
 use std::{fs, thread};
 
 use crate::machine::site::Site;
-use crate::machine::{Machine, Outcome, connected, eventually, image, no_machines, release, succeeded};
+use crate::machine::{Machine, Outcome, await_connected, eventually, image, no_machines, release, succeeded};
 use crate::released::{V0_2_0, no_releases, programs};
 use crate::unattended::{is_refused, logs_in};
 use kit::need;
@@ -21,8 +21,8 @@ sed -i '/^.unit.upgrade-soak/,$d' etc/cluster-os/units.d/40-upgrade.toml"#;
 
 /// Waits until the machines are connected, and the key `a` logs in to each.
 #[track_caller]
-fn ready(site: &Site, machines: &[Machine]) {
-    connected(machines);
+fn await_ready(site: &Site, machines: &[Machine]) {
+    await_connected(machines);
     for machine in machines {
         eventually("a logs in", || logs_in(site, "a", machine));
     }
@@ -33,7 +33,7 @@ fn share(site: &Site, signer: &str, machine: &Machine, keys: &[&str], more: &str
     site.share(signer, &[&machine.address], &(site.laptop.login(keys) + more))
 }
 
-fn refused((code, out, error): Outcome, cause: &str) {
+fn assert_refused((code, out, error): Outcome, cause: &str) {
     assert_ne!(code, Some(0), "{code:?}: {out}{error}");
     assert!(error.contains(cause), "{code:?}: {out}{error}");
 }
@@ -49,7 +49,7 @@ fn await_applied(machine: &Machine, serial: u8) {
 
 /// Waits until `b` has replaced `a`, also on the partition `config`.
 #[track_caller]
-fn has_only_b(site: &Site, machine: &Machine) {
+fn await_only_b(site: &Site, machine: &Machine) {
     eventually("b replaces a", || is_refused(site, "a", machine) && logs_in(site, "b", machine));
     let key = kit::read(site.laptop.directory.join("b.pub")).expect("a key");
     eventually("node.yaml has b", || machine.shell("node-agent config --ssh-keys /config/node.yaml").1 == key);
@@ -57,7 +57,7 @@ fn has_only_b(site: &Site, machine: &Machine) {
 
 /// Cuts the power, and checks the first logins of the next boot.
 #[track_caller]
-fn boots_with_only_b(site: &Site, machine: &Machine) {
+fn assert_boots_with_only_b(site: &Site, machine: &Machine) {
     machine.power_off();
     machine.power_on();
     eventually("b logs in after the boot", || logs_in(site, "b", machine));
@@ -71,7 +71,7 @@ fn a_spare_rsa_key_removes_a_lost_key_and_its_session_behind_an_unusable_setting
     site.laptop.run("rm b b.pub && ssh-keygen -q -t rsa -b 2048 -N '' -C b -f b");
     let machines = [site.plan(1).start(), site.plan(2).settings("network: {address: 203.0.113.2/24}").start()];
     let [first, second] = &machines;
-    ready(&site, &machines);
+    await_ready(&site, &machines);
 
     // The second machine cannot use this setting, because the address is its own.
     let unusable = "virtual_ip: 203.0.113.2\n";
@@ -91,11 +91,11 @@ fn a_spare_rsa_key_removes_a_lost_key_and_its_session_behind_an_unusable_setting
         second.run("touch /run/end");
         assert_eq!(spare.join().expect("a session"), Some(0));
     });
-    has_only_b(&site, second);
+    await_only_b(&site, second);
     assert!(!second.run("cat /etc/cluster-os/node.yaml").contains("virtual_ip"));
 
     first.power_off();
-    boots_with_only_b(&site, second);
+    assert_boots_with_only_b(&site, second);
 }
 
 #[test]
@@ -104,15 +104,15 @@ fn a_file_that_leaves_no_way_in_needs_force() {
     let site = Site::new();
     let machines = [site.plan(1).start()];
     let [machine] = &machines;
-    ready(&site, &machines);
+    await_ready(&site, &machines);
 
     machine.run("cp /config/node.yaml /run/good; sed '/^login/,$d' /run/good | node-agent config apply -");
-    refused(machine.shell("node-agent config confirm"), "no SSH key and no password");
+    assert_refused(machine.shell("node-agent config confirm"), "no SSH key and no password");
     machine.run("node-agent config confirm --force && ! grep login /config/node.yaml");
     machine.run("node-agent config apply /run/good && node-agent config confirm");
-    ready(&site, &machines);
+    await_ready(&site, &machines);
 
-    refused(share(&site, "a", machine, &["a"], "firewall: {allow: [80, 443]}\n"), "it closes port 22");
+    assert_refused(share(&site, "a", machine, &["a"], "firewall: {allow: [80, 443]}\n"), "it closes port 22");
     fs::copy(site.laptop.directory.join("cluster.yaml"), site.shared.join("signed")).expect("a copy");
     assert!(machine.run("node-agent config apply --all --force /shared/signed").contains("on trial"));
 }
@@ -123,7 +123,7 @@ fn an_unchanged_version_is_confirmed_at_once_and_damage_does_not_empty_it() {
     let site = Site::new();
     let machines = [site.plan(1).start()];
     let [machine] = &machines;
-    ready(&site, &machines);
+    await_ready(&site, &machines);
 
     let text = site.laptop.login(&["a"]);
     fs::write(site.shared.join("file"), &text).expect("a file");
@@ -138,11 +138,11 @@ fn an_unchanged_version_is_confirmed_at_once_and_damage_does_not_empty_it() {
     machine.run(&format!("initctl stop --wait node-agent; echo damaged >{VERSIONS}"));
     machine.power_off();
     machine.power_on();
-    ready(&site, &machines);
+    await_ready(&site, &machines);
     eventually("a finding", || machine.status().contains("cluster-config.json is damaged"));
     machine.run(&format!("rm {VERSIONS}"));
-    refused(machine.shell("node-agent config export"), "this machine has lost it");
-    refused(machine.shell("node-agent config apply --all /shared/file"), "this machine has lost it");
+    assert_refused(machine.shell("node-agent config export"), "this machine has lost it");
+    assert_refused(machine.shell("node-agent config apply --all /shared/file"), "this machine has lost it");
     machine.run("node-agent config apply --all --force /shared/file && node-agent config confirm");
     assert_eq!(machine.run("node-agent config export"), text);
 }
@@ -158,7 +158,7 @@ fn a_machine_that_cannot_store_a_version_takes_its_keys_and_passes_it_on() {
         let site = Site::new();
         let machines = [1, 2, 3].map(|number| site.plan(number).start());
         let [first, faulty, absent] = &machines;
-        ready(&site, &machines);
+        await_ready(&site, &machines);
         succeeded("adding b", share(&site, "a", first, &["a", "b"], ""));
         await_applied(faulty, 1);
 
@@ -169,14 +169,14 @@ fn a_machine_that_cannot_store_a_version_takes_its_keys_and_passes_it_on() {
         absent.power_off();
         faulty.run(fault);
         succeeded("removing a", share(&site, "b", first, &["b"], ""));
-        has_only_b(&site, faulty);
+        await_only_b(&site, faulty);
         eventually("a finding", || ["inodes", "only in memory"].iter().any(|text| faulty.status().contains(text)));
 
         first.power_off();
         absent.power_on();
-        has_only_b(&site, absent);
+        await_only_b(&site, absent);
         absent.power_off();
-        boots_with_only_b(&site, faulty);
+        assert_boots_with_only_b(&site, faulty);
     }
 }
 
@@ -187,7 +187,7 @@ fn the_owner_replaces_a_key_on_a_machine_with_a_full_disk() {
     let site = Site::new();
     let machines = [1, 2].map(|number| site.plan(number).start());
     let [full, other] = &machines;
-    ready(&site, &machines);
+    await_ready(&site, &machines);
     // Uses up the inodes of /var.
     full.run("! touch $(seq 2000 | sed 's|^|/var/|')");
 
@@ -199,9 +199,9 @@ fn the_owner_replaces_a_key_on_a_machine_with_a_full_disk() {
     assert!(said.contains("only in memory"), "{said}");
 
     succeeded("removing a", share(&site, "b", full, &["b"], ""));
-    machines.iter().for_each(|machine| has_only_b(&site, machine));
+    machines.iter().for_each(|machine| await_only_b(&site, machine));
     other.power_off();
-    boots_with_only_b(&site, full);
+    assert_boots_with_only_b(&site, full);
 }
 
 /// Tags: long
@@ -211,7 +211,7 @@ fn a_firewall_under_which_the_peers_are_lost_is_not_passed_on() {
     let site = Site::new();
     let machines = [1, 2].map(|number| site.plan(number).start());
     let [first, second] = &machines;
-    ready(&site, &machines);
+    await_ready(&site, &machines);
     succeeded("a harmless firewall", share(&site, "a", first, &["a"], "firewall: {allow: [22, 80]}\n"));
     await_applied(second, 1);
 
@@ -225,7 +225,7 @@ fn a_firewall_under_which_the_peers_are_lost_is_not_passed_on() {
 
     // No valid firewall closes the ports of the mesh, so a link that goes down simulates a firewall that does.
     second.run("ip link set wire down");
-    refused(first.shell("node-agent config confirm"), "since it began, ");
+    assert_refused(first.shell("node-agent config confirm"), "since it began, ");
     assert!(!first.run("node-agent config export").contains("8080"));
     assert!(first.run("node-agent config confirm --force && node-agent config export").contains("8080"));
 
@@ -244,12 +244,12 @@ fn a_machine_of_0_2_0_blocks_ecdsa_signatures_and_keeps_new_keys_after_a_rollbac
     plan.image = image_of_0_2_0();
     let machines = [site.plan(1).start(), plan.start()];
     let [new, old] = &machines;
-    ready(&site, &machines);
+    await_ready(&site, &machines);
 
     succeeded("adding keys", share(&site, "a", new, &["a", "b", "c"], ""));
     await_applied(old, 1);
     eventually("both answer", || new.shell("node-agent nodes").0 == Some(0));
-    refused(share(&site, "c", new, &["c"], ""), "upgrade n2 first");
+    assert_refused(share(&site, "c", new, &["c"], ""), "upgrade n2 first");
 
     // Publishes an image whose trial never ends.
     let publish_signed_by = |key: &str| {
@@ -266,20 +266,20 @@ fn a_machine_of_0_2_0_blocks_ecdsa_signatures_and_keeps_new_keys_after_a_rollbac
     };
 
     publish_signed_by("c");
-    refused(new.shell("node-agent upgrade --all /shared/new.upgrade"), "the image of n2 verifies only");
+    assert_refused(new.shell("node-agent upgrade --all /shared/new.upgrade"), "the image of n2 verifies only");
     publish_signed_by("a");
     old.run("node-agent upgrade /shared/new.upgrade");
     old.power_off();
     old.power_on();
-    ready(&site, &machines);
+    await_ready(&site, &machines);
 
     succeeded("removing a", share(&site, "b", new, &["b"], "virtual_ip: 203.0.113.2\n"));
-    has_only_b(&site, old);
+    await_only_b(&site, old);
     assert_eq!(old.version(), "2");
     assert!(!old.is_settled());
     new.power_off();
     while old.version() == "2" {
-        boots_with_only_b(&site, old);
+        assert_boots_with_only_b(&site, old);
     }
     eventually("the older agent has read the versions", || old.status().contains("does not go with this node.yaml"));
     assert!(is_refused(&site, "a", old));

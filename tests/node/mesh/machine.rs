@@ -3,10 +3,10 @@
 //! ```text
 //! let site = Site::new();
 //! let machines = [1, 2].map(|number| site.plan(number).settings(&site.alerts()).start());
-//! connected(&machines);
+//! await_connected(&machines);
 //! site.ssh("a", &machines[0], "node-agent nodes");
 //! machines[1].power_off();
-//! site.receiver.awaits("n2: missing");
+//! site.receiver.await_post("n2: missing");
 //! ```
 //!
 //! A [`site::Site`] is a LAN without a route out. The owner's computer on it has SSH keys, the receiver of alerts and
@@ -71,9 +71,16 @@ pub fn no_machines() -> Option<String> {
     let missing = programs.iter().find(|name| fails(&format!("command -v {name}")));
     let kernel = "unshare --fork --pid --mount --time --boottime=1 grep -qw overlay /proc/filesystems";
 
-    no_wireguard()
-        .or_else(|| missing.map(|name| format!("no {name}")))
-        .or_else(|| fails(kernel).then(|| "no time namespaces, or the module overlay is not loaded".to_owned()))
+    if let Some(reason) = no_wireguard() {
+        return Some(reason);
+    }
+    if let Some(name) = missing {
+        return Some(format!("no {name}"));
+    }
+    if fails(kernel) {
+        return Some("no time namespaces, or the module overlay is not loaded".to_owned());
+    }
+    None
 }
 
 /// A machine or a container. It loses its power when this value is dropped.
@@ -138,7 +145,7 @@ impl Machine {
 
     /// Waits until the status has a finding with `text`.
     #[track_caller]
-    pub fn finds(&self, text: &str) {
+    pub fn await_finding(&self, text: &str) {
         eventually(&format!("a finding: {text}"), || {
             seen::has_finding(&self.shell("node-agent status --json").1, text)
         });
@@ -146,13 +153,13 @@ impl Machine {
 
     /// Waits until `node-agent alerts` lists a fault with `text`.
     #[track_caller]
-    pub fn has_open_fault(&self, text: &str) {
+    pub fn await_open_fault(&self, text: &str) {
         eventually(&format!("a fault: {text}"), || seen::has_open_fault(&self.shell("node-agent alerts").1, text));
     }
 
     /// Waits until this node knows that an event of this kind was posted.
     #[track_caller]
-    pub fn has_posted(&self, kind: &Kind) {
+    pub fn await_posted(&self, kind: &Kind) {
         let journal = || self.shell("cat /var/lib/cluster-os/alerts.json").1;
         eventually(&format!("an event: {}", kind.word()), || seen::has_posted_event(&journal(), kind));
     }
@@ -185,7 +192,7 @@ impl Machine {
 
     /// Waits until it runs `version`, and is settled.
     #[track_caller]
-    pub fn settles_on(&self, version: &str) {
+    pub fn await_settled_on(&self, version: &str) {
         eventually(&format!("{} settles on {version}", self.name), || self.version() == version && self.is_settled());
     }
 }
@@ -204,7 +211,7 @@ impl Drop for Machine {
 
 /// Waits until each machine reaches each one by its name in the mesh.
 #[track_caller]
-pub fn connected(machines: &[Machine]) {
+pub fn await_connected(machines: &[Machine]) {
     for machine in machines {
         for other in machines {
             let ping = format!("ping -c 1 -W 1 {}.mesh", other.name);

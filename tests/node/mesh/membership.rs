@@ -7,7 +7,7 @@ use std::thread;
 use crate::cluster::{CONVERGENCE, Cluster};
 use crate::keys::{NEW, OLD, no_serf};
 use crate::namespaces::{Node, no_wireguard};
-use crate::router::{Router, connected, peer};
+use crate::router::{Router, await_connected, peer};
 use crate::running_node::{Gossip, SETTLE_TIMEOUT};
 use kit::need;
 use kit::{EVENTUALLY, wait_until};
@@ -109,7 +109,7 @@ fn a_node_that_was_away_returns_without_the_thief_and_the_thiefs_orders() {
     cluster.cut(&[3, 4, 5]);
     let fresh = cluster.add(Node::new(), Gossip::Ours);
     cluster.join(fresh, 4);
-    connected(&[&cluster[4], &cluster[fresh]]);
+    await_connected(&[&cluster[4], &cluster[fresh]]);
 
     let done = cluster.expel(1, 3);
     assert_eq!(done["away"], serde_json::json!([cluster.name(4)]));
@@ -123,9 +123,9 @@ fn a_node_that_was_away_returns_without_the_thief_and_the_thiefs_orders() {
 
     let listed = |number| kit::read(cluster.path(number, "expelled")).expect("a list");
     wait_until("the void line is gone", SETTLE_TIMEOUT, || listed(4) == listed(1) && listed(1).lines().count() == 1);
-    cluster.shows(4, &format!("{} was shut out before it expelled {}", cluster.name(3), cluster.name(2)));
-    cluster.shows(3, &format!("{} has expelled this node", cluster.name(1)));
-    cluster.shows(fresh, "this node's key is superseded");
+    cluster.await_status(4, &format!("{} was shut out before it expelled {}", cluster.name(3), cluster.name(2)));
+    cluster.await_status(3, &format!("{} has expelled this node", cluster.name(1)));
+    cluster.await_status(fresh, "this node's key is superseded");
     for outsider in [3, fresh] {
         cluster.refused(outsider, &["expel", cluster.name(1)]);
         cluster.refused(outsider, &["invite"]);
@@ -147,7 +147,7 @@ fn a_node_that_was_off_returns_at_another_address_after_all_that_it_knew_are_gon
     cluster.run(1, &["keys", "rotate", "--force"]);
     let new = cluster.add(Node::with_key(&invitation(&cluster, 1)), Gossip::Ours);
     cluster.join(new, 1);
-    connected(&[&cluster[1], &cluster[new]]);
+    await_connected(&[&cluster[1], &cluster[new]]);
     cluster.run(new, &["expel", cluster.name(1), "--force"]);
 
     cluster.router.unplug(2);
@@ -168,7 +168,7 @@ fn two_sides_that_expel_each_other_say_so_and_the_owner_chooses_one() {
     for (number, ours, theirs) in [(1, 1, 3), (2, 1, 3), (3, 3, 1), (4, 3, 1)] {
         let ours = cluster.name(ours);
         let theirs = cluster.name(theirs);
-        cluster.shows(number, &format!("wrong      {ours} and {theirs} have expelled each other"));
+        cluster.await_status(number, &format!("wrong      {ours} and {theirs} have expelled each other"));
         assert!(cluster.refused(number, &["status", "--check"]).contains("run 'node-agent invite' there"));
     }
     assert_eq!(cluster.keyring(1), cluster.keyring(2));
@@ -198,7 +198,7 @@ fn a_node_that_gossip_has_forgotten_is_expelled_by_one_that_never_met_it() {
     assert!(output.ends_with("'node-agent invite' prints its configuration\n"), "{output}");
 
     cluster.power_on(2, lost);
-    cluster.shows(2, &format!("{} has expelled this node", cluster.name(new)));
+    cluster.await_status(2, &format!("{} has expelled this node", cluster.name(new)));
     cluster.converge(&[1, new], &[2]);
 }
 
@@ -249,7 +249,7 @@ fn a_thief_of_the_key_is_shut_out_by_a_rotation_and_its_node_says_why() {
     let mut node = Node::new();
     node.join = "198.51.100.6";
     let thief = cluster.add(node, Gossip::Ours);
-    cluster.shows(thief, "this node's key is superseded");
+    cluster.await_status(thief, "this node's key is superseded");
 
     assert!(
         cluster.refused(thief, &["status", "--check"]).contains("run 'node-agent invite' on a node of the cluster")
@@ -361,6 +361,6 @@ fn a_first_node_with_an_empty_disk_learns_that_its_key_is_superseded() {
     let node = cluster.power_off(1);
     fs::remove_dir_all(node.root.join("var/lib/cluster-os")).expect("an empty disk");
     cluster.power_on(1, node);
-    cluster.shows(1, "this node's key is superseded");
+    cluster.await_status(1, "this node's key is superseded");
     cluster.refused(1, &["invite"]);
 }

@@ -7,7 +7,7 @@ use std::process::Command;
 use nix::sched::{CloneFlags, unshare};
 
 use crate::cluster::Cluster;
-use crate::homes::{all_reach_each_other, eventually};
+use crate::homes::{await_full_mesh, eventually};
 use crate::internet::{Internet, Nat, SERVER, no_nat};
 use crate::namespaces::{Node, no_wireguard, now};
 use crate::router::report;
@@ -23,7 +23,9 @@ fn with_own_hosts(test: fn(&Path)) {
         let script = "mount --make-rprivate / && mount --bind \"$0\" /etc/hosts";
         assert!(Command::new("sh").args(["-c", script]).arg(&hosts).status().expect("sh").success());
         test(&hosts);
-        drop(hosts.parent().map(fs::remove_dir_all));
+        if let Some(directory) = hosts.parent() {
+            drop(fs::remove_dir_all(directory));
+        }
     });
     thread.join().expect("the test passes");
 }
@@ -43,7 +45,7 @@ fn a_home_finds_its_server_after_a_reboot_and_at_a_new_address_after_a_key_rotat
         let [one, other] = &pcs;
         // Waits for all tunnels, shuts the server down, and waits until both PCs miss it.
         let shut_down = |server: RunningNode| {
-            all_reach_each_other(&[&server, one, other]);
+            await_full_mesh(&[&server, one, other]);
             server.leave();
             let node = server.end();
             let misses = |pc| report(pc)["missing"][0]["name"] == node.interface.as_str();
@@ -64,7 +66,7 @@ fn a_home_finds_its_server_after_a_reboot_and_at_a_new_address_after_a_key_rotat
         }
         let server = RunningNode::start(node, "");
         fs::write(hosts, "203.0.113.11 server.example\n").expect("a name");
-        all_reach_each_other(&[&server, one, other]);
+        await_full_mesh(&[&server, one, other]);
     });
 }
 
@@ -78,7 +80,7 @@ fn a_missing_member_is_a_warning_with_its_time_until_it_is_removed() {
     cluster[3].leave();
     let _off = cluster.power_off(3);
     let warning = format!("{name} is missing, last seen 2");
-    cluster.shows(1, &format!("\nwarning    {warning}"));
+    cluster.await_status(1, &format!("\nwarning    {warning}"));
     let seen = report(&cluster[1])["missing"][0]["last_seen"].as_u64().expect("a time");
     assert!((began..=now()).contains(&seen));
 

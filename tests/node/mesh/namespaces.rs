@@ -32,7 +32,11 @@ pub fn no_wireguard() -> Option<String> {
 
 /// Why this host cannot use the kernel's WireGuard; `None` if it can.
 pub fn no_kernel_wireguard() -> Option<String> {
-    no_network().or_else(|| (!kernel_has_wireguard()).then(|| "the kernel has no WireGuard".to_owned()))
+    if let Some(reason) = no_network() {
+        return Some(reason);
+    }
+
+    if kernel_has_wireguard() { None } else { Some("the kernel has no WireGuard".to_owned()) }
 }
 
 /// Why a test must not change kernel modules or the clock here; `None` if it may.
@@ -159,12 +163,14 @@ impl Node {
     pub fn command(&self, arguments: &[&str]) -> Command {
         if let Some(boot_id) = self.boot_id {
             let file = self.root.join("boot_id");
-            fs::write(&file, boot_id).expect("a run");
+            fs::write(&file, boot_id).expect("a boot id");
             let script = format!("mount --bind '{}' /proc/sys/kernel/random/boot_id && exec \"$@\"", file.display());
             return self.command_through(&["unshare", "--mount", "sh", "-c", &script, "sh"], arguments);
         }
-        let program =
-            self.programs.as_ref().map_or_else(|| kit::program("node-agent"), |directory| directory.join("node-agent"));
+        let program = match &self.programs {
+            Some(directory) => directory.join("node-agent"),
+            None => kit::program("node-agent"),
+        };
         let mut command = Command::new(program);
         self.set_environment(command.arg("--root").arg(&self.root).args(arguments));
         command
@@ -383,7 +389,7 @@ impl Agent {
 
     /// Waits until the process ends.
     #[track_caller]
-    pub fn ended(&mut self) -> ExitStatus {
+    pub fn await_exit(&mut self) -> ExitStatus {
         let mut child = self.child.take().expect("a process");
         let mut status = None;
         kit::wait_until("the end of node-agent wg0", kit::EVENTUALLY, || {

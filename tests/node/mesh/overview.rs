@@ -23,7 +23,7 @@ use kit::{EVENTUALLY, wait_until, within};
 
 /// Waits until `node-agent nodes --json` on the first node shows node `number` as `wanted`, and returns its row.
 #[track_caller]
-fn row(cluster: &Cluster, number: u8, wanted: impl Fn(&Value) -> bool) -> Value {
+fn await_row(cluster: &Cluster, number: u8, wanted: impl Fn(&Value) -> bool) -> Value {
     let mut row = Value::Null;
     let is_shown = within(EVENTUALLY, || {
         let all: Value = serde_json::from_str(&cluster[1].cli(&["nodes", "--json"]).1).expect("JSON");
@@ -40,7 +40,7 @@ fn nodes_lists_every_member_and_a_summary_request_needs_the_cluster_key() {
     need!(no_wireguard());
     let mut cluster = Cluster::new(2);
     wait_until("both are healthy", EVENTUALLY, || cluster[1].cli(&["nodes"]).0 == Some(0));
-    let other = row(&cluster, 2, |row| row["healthy"] == true);
+    let other = await_row(&cluster, 2, |row| row["healthy"] == true);
     assert_eq!(&other["self"], &false.into());
     assert_eq!(&other["version"], &env!("CARGO_PKG_VERSION").into());
     let numbers =
@@ -68,18 +68,19 @@ fn nodes_lists_every_member_and_a_summary_request_needs_the_cluster_key() {
         true
     });
 
-    let mut watch = cluster[1].node.command(&["nodes", "--watch", "--json"]);
-    let mut watch =
-        Process(cluster[1].node.namespace.enter(|| watch.stdout(Stdio::piped()).spawn().expect("a process")));
+    let mut command = cluster[1].node.command(&["nodes", "--watch", "--json"]);
+    command.stdout(Stdio::piped());
+    let mut watch = Process(cluster[1].node.namespace.enter(|| command.spawn().expect("a process")));
     let lines = BufReader::new(watch.0.stdout.take().expect("its output")).lines().take(2);
-    assert_eq!(lines.filter(|line| serde_json::from_str::<Value>(line.as_ref().expect("text")).is_ok()).count(), 2);
+    let json_lines = lines.map(|line| line.expect("text")).filter(|line| serde_json::from_str::<Value>(line).is_ok());
+    assert_eq!(json_lines.count(), 2);
     wait_until("it ends with its pipe", EVENTUALLY, || watch.0.try_wait().expect("its status").is_some());
 
     cluster[2].gossip.end();
-    let sick = row(&cluster, 2, |row| row["healthy"] == false);
+    let sick = await_row(&cluster, 2, |row| row["healthy"] == false);
     assert!(sick["problem"].as_str().is_some_and(|problem| problem.contains("gossip")), "{sick}");
     cluster[2].agent.end();
-    assert_eq!(row(&cluster, 2, |row| row["answered"] == false)["version"], env!("CARGO_PKG_VERSION"));
+    assert_eq!(await_row(&cluster, 2, |row| row["answered"] == false)["version"], env!("CARGO_PKG_VERSION"));
     let (code, out, _) = cluster[1].cli(&["nodes"]);
     assert_eq!(code, Some(1), "{out}");
     assert!(out.contains(&format!("\n{} did not answer: ", cluster.name(2))), "{out}");

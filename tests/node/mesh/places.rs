@@ -9,7 +9,7 @@ use serde_json::Value;
 use crate::cluster::{CONVERGENCE, Cluster};
 use crate::keys::OLD;
 use crate::namespaces::{Node, no_wireguard, now};
-use crate::router::{connected, report};
+use crate::router::{await_connected, report};
 use crate::running_node::Gossip;
 use kit::need;
 use kit::{EVENTUALLY, wait_until};
@@ -21,7 +21,7 @@ fn an_isolated_node_changes_the_key_only_by_force_and_an_excluded_member_is_list
     let [returning, dead] = [2, 3].map(|number| cluster.power_off(number));
     let new = cluster.add(Node::new(), Gossip::Ours);
     cluster.join(new, 1);
-    connected(&[&cluster[1], &cluster[new]]);
+    await_connected(&[&cluster[1], &cluster[new]]);
     cluster.cut(&[2]);
     cluster.power_on(2, returning);
 
@@ -40,8 +40,8 @@ fn an_isolated_node_changes_the_key_only_by_force_and_an_excluded_member_is_list
     assert!(!done.contains("the other nodes refuse"), "{done}");
     cluster.cut(&[]);
     cluster.converge(&[1, 2], &[new]);
-    cluster.shows(1, &format!("{newer} is missing"));
-    cluster.shows(1, "a node that did not know it");
+    cluster.await_status(1, &format!("{newer} is missing"));
+    cluster.await_status(1, "a node that did not know it");
     assert!(cluster[1].cli(&["nodes"]).1.contains(newer));
 
     cluster.run(1, &["remove", newer]);
@@ -81,8 +81,8 @@ fn an_original_that_was_shut_down_takes_its_identity_back_from_a_copy() {
     wait_until("the copy is settled", EVENTUALLY, || cluster[copy].is_settled());
 
     cluster.power_on(2, original);
-    cluster.shows(copy, &format!("this node has the identity of {}", cluster.name(2)));
-    connected(&[&cluster[1], &cluster[2]]);
+    cluster.await_status(copy, &format!("this node has the identity of {}", cluster.name(2)));
+    await_connected(&[&cluster[1], &cluster[2]]);
 }
 
 #[test]
@@ -100,6 +100,6 @@ fn a_node_that_is_restored_from_a_backup_is_back_although_its_clock_is_behind_it
         fs::write(&file, stored.to_string()).expect("its address");
 
         cluster.power_on(2, node);
-        connected(&[&cluster[1], &cluster[2]]);
+        await_connected(&[&cluster[1], &cluster[2]]);
     }
 }

@@ -11,7 +11,7 @@ use kit::network::no_network;
 use kit::{EVENTUALLY, wait_until};
 
 /// Checks the error and the exit code of `wg0`, which must have created nothing.
-fn refused(node: &Node, output: &Output, code: i32, cause: &str) {
+fn assert_refused(node: &Node, output: &Output, code: i32, cause: &str) {
     let expected = format!("node-agent: error: unable to bring up {}: {cause}\n", node.interface);
     assert_eq!(String::from_utf8_lossy(&output.stderr).as_ref(), expected.as_str());
     assert_eq!(output.status.code(), Some(code));
@@ -20,7 +20,7 @@ fn refused(node: &Node, output: &Output, code: i32, cause: &str) {
 }
 
 /// Runs `node-agent wg0`, started by the command `before`.
-fn through(node: &Node, before: &[&str]) -> Output {
+fn run_wg0_through(node: &Node, before: &[&str]) -> Output {
     node.namespace.enter(|| node.command_through(before, &["wg0"]).output().expect("the program"))
 }
 
@@ -30,12 +30,13 @@ fn without_the_capability() {
     let before = ["setpriv", "--bounding-set=-net_admin", "--inh-caps=-net_admin"];
     let tried = Command::new(before[0]).args(&before[1..]).arg("true").output();
     let able = tried.is_ok_and(|output| output.status.success());
-    need!(no_network().or_else(|| (!able).then(|| "no setpriv(1) that drops capabilities".to_owned())));
+    need!(no_network());
+    need!(if able { None } else { Some("no setpriv(1) that drops capabilities") });
 
     let node = Node::new();
-    let output = through(&node, &before);
+    let output = run_wg0_through(&node, &before);
     let cause = "no permission to change the network; give the container CAP_NET_ADMIN (--cap-add NET_ADMIN)";
-    refused(&node, &output, 78, cause);
+    assert_refused(&node, &output, 78, cause);
 }
 
 /// Tags: host
@@ -46,17 +47,17 @@ fn without_a_tun_device() {
     for (options, cause) in [("ro", "No such file or directory"), ("nodev", "Permission denied")] {
         let run_without_tun = |flag: &str| {
             let script = format!("mount -t tmpfs -o {options} none /dev/net && exec \"$@\" {flag}");
-            through(&node, &["unshare", "--mount", "sh", "-c", &script, "sh"])
+            run_wg0_through(&node, &["unshare", "--mount", "sh", "-c", &script, "sh"])
         };
         let text = format!("/dev/net/tun cannot be used ({cause}); give the container --device /dev/net/tun");
-        refused(&node, &run_without_tun("--userspace"), 1, &text);
+        assert_refused(&node, &run_without_tun("--userspace"), 1, &text);
 
         if no_kernel_wireguard().is_some() {
             let text = format!(
                 "this kernel has no WireGuard and /dev/net/tun cannot be used ({cause}); \
                  load the wireguard module on the host, or give the container --device /dev/net/tun"
             );
-            refused(&node, &run_without_tun(""), 1, &text);
+            assert_refused(&node, &run_without_tun(""), 1, &text);
         }
     }
 }
@@ -85,7 +86,7 @@ fn with_a_taken_port() {
 
     let (mut agent, _) = node.up();
     assert!(node.run(&["wg0", "--down"]).status.success());
-    agent.ended();
+    agent.await_exit();
 }
 
 #[test]
@@ -171,7 +172,7 @@ fn a_mesh_that_overlaps_the_host() {
     add_route("0.0.0.0", 0);
     let (mut agent, _) = node.up();
     if no_kernel_wireguard().is_none() {
-        assert!(agent.ended().success(), "{}", agent.log());
+        assert!(agent.await_exit().success(), "{}", agent.log());
         assert!(node.run(&["wg0"]).status.success());
     }
     assert!(node.run(&["wg0", "--down"]).status.success());

@@ -11,7 +11,7 @@ use crate::history::compact;
 use crate::keys::OLD;
 use crate::membership::{invitation, restart_with};
 use crate::namespaces::{Node, no_wireguard};
-use crate::router::{Traffic, connected, peer, report};
+use crate::router::{Traffic, await_connected, peer, report};
 use crate::running_node::Gossip;
 use kit::need;
 use kit::{EVENTUALLY, wait_until, within};
@@ -31,7 +31,15 @@ pub fn programs(version: &str) -> Option<PathBuf> {
 }
 
 pub fn no_releases() -> Option<String> {
-    no_wireguard().or_else(|| programs("").is_none().then(|| "RELEASES names no directory of releases".to_owned()))
+    if let Some(reason) = no_wireguard() {
+        return Some(reason);
+    }
+
+    if std::env::var_os("RELEASES").is_some() {
+        None
+    } else {
+        Some("RELEASES names no directory of releases".to_owned())
+    }
 }
 
 fn cluster(versions: &[Option<&str>]) -> Cluster {
@@ -51,7 +59,7 @@ fn install(cluster: &mut Cluster, number: u8, version: Option<&str>) {
 
 /// Waits until `node-agent nodes` on the node `at` has a row for `name` with this value.
 #[track_caller]
-fn lists(cluster: &Cluster, at: u8, name: &str, field: &str, value: bool) {
+fn await_row(cluster: &Cluster, at: u8, name: &str, field: &str, value: bool) {
     let mut table = Value::Null;
     let is_listed = within(EVENTUALLY, || {
         table = serde_json::from_str(&cluster[at].cli(&["nodes", "--json"]).1).expect("JSON");
@@ -90,8 +98,8 @@ fn this_version_and_the_last_release_carry_traffic_while_each_rotates_and_expels
 fn this_version_and_the_last_release_list_each_other_and_notice_dead_nodes() {
     need!(no_releases());
     let mut cluster = cluster(&[THIS, LAST, THIS, LAST]);
-    lists(&cluster, 1, cluster.name(4), "healthy", true);
-    lists(&cluster, 2, cluster.name(3), "healthy", true);
+    await_row(&cluster, 1, cluster.name(4), "healthy", true);
+    await_row(&cluster, 2, cluster.name(3), "healthy", true);
 
     for dead in [3, 4].map(|number| cluster.power_off(number)) {
         let name = dead.interface.as_str();
@@ -99,7 +107,7 @@ fn this_version_and_the_last_release_list_each_other_and_notice_dead_nodes() {
             wait_until("it is missing", EVENTUALLY, || {
                 report(&cluster[at])["missing"].as_array().is_some_and(|all| all.iter().any(|one| one["name"] == name))
             });
-            lists(&cluster, at, name, "answered", false);
+            await_row(&cluster, at, name, "answered", false);
         }
     }
 }
@@ -123,7 +131,7 @@ fn a_node_of_the_last_release_is_upgraded_and_rolled_back_with_its_files() {
         let other = cluster.power_off(2);
         install(&mut cluster, 1, version);
         assert!(!cluster.path(1, "membership.damaged").exists(), "{}", cluster[1].log());
-        cluster.shows(1, &format!("{} is missing, last seen 2", other.interface));
+        cluster.await_status(1, &format!("{} is missing, last seen 2", other.interface));
         let listed = cluster.run(1, &["guest", "list"]);
         assert!(guests.iter().all(|guest| listed.contains(guest)), "{listed}");
 
@@ -197,7 +205,7 @@ fn an_expulsion_that_0_1_0b_left_half_done_ends_after_the_upgrade_and_lasts_thro
     let key = cluster.converge(&[1, 2], &[3]);
 
     install(&mut cluster, 2, V0_1_0B);
-    connected(&[&cluster[1], &cluster[2]]);
+    await_connected(&[&cluster[1], &cluster[2]]);
     assert_eq!(cluster.keyring(2), [key]);
     assert_eq!(
         [1, 2].map(|number| kit::read(cluster.path(number, "expelled")).expect("a list")),
@@ -237,7 +245,7 @@ fn nodes_of_0_1_0c_join_rotate_and_expel() {
         node.programs = version.and_then(programs);
         let new = cluster.add(node, Gossip::Ours);
         cluster.join(new, inviter);
-        connected(&[&cluster[1], &cluster[2], &cluster[new]]);
+        await_connected(&[&cluster[1], &cluster[2], &cluster[new]]);
         cluster.run(new, &["keys", "rotate"]);
     }
 
@@ -335,7 +343,7 @@ fn guests_and_an_expulsion_outlast_key_changes_during_a_rollback() {
     cluster.run(1, &["guest", "add", "laptop"]);
 
     [1, 2, 3].into_iter().for_each(|number| install(&mut cluster, number, V0_1_0B));
-    connected(&[&cluster[1], &cluster[2], &cluster[3]]);
+    await_connected(&[&cluster[1], &cluster[2], &cluster[3]]);
     cluster.run(1, &["keys", "rotate"]);
     cluster.expel(1, 3);
 
@@ -375,7 +383,7 @@ fn an_older_node_that_is_off_holds_up_a_rotation_also_on_a_node_that_never_met_i
     let new = cluster.add(Node::new(), Gossip::Ours);
 
     cluster.join(new, 1);
-    connected(&[&cluster[1], &cluster[new]]);
+    await_connected(&[&cluster[1], &cluster[new]]);
     for number in [1, new] {
         assert!(cluster.refused(number, &["keys", "rotate"]).contains(&format!("{} is away", older.interface)));
     }

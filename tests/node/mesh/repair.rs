@@ -60,14 +60,14 @@ fn with_agent_stopped(one: &RunningNode, change: impl FnOnce()) {
 }
 
 /// Whether the node's interface has this address.
-fn has(node: &Node, address: IpAddr) -> bool {
+fn has_address(node: &Node, address: IpAddr) -> bool {
     with_links(node, async |links, index| links.has(index, address).await.expect("addresses"))
 }
 
 /// Whether both nodes have both addresses, and packets arrive in both directions by IPv4 and IPv6.
 #[track_caller]
 pub fn is_connected(one: &RunningNode, two: &RunningNode) -> bool {
-    let has_addresses = |node: &Node| has(node, node.address.into()) && has(node, node.ula.into());
+    let has_addresses = |node: &Node| has_address(node, node.address.into()) && has_address(node, node.ula.into());
     has_addresses(&one.node)
         && has_addresses(&two.node)
         && one.node.reaches(&two.node)
@@ -100,22 +100,22 @@ fn a_secondary_address_survives_the_removal_of_the_primary() {
 fn what_is_changed_by_hand_is_put_right() {
     need!(no_wireguard());
     let (one, two) = pair();
-    repairs_link(&one, &two);
-    follows_underlay_mtu(&one);
-    repairs_peers(&one, &two);
-    repairs_device(&one, &two);
+    assert_repairs_link(&one, &two);
+    assert_follows_underlay_mtu(&one);
+    assert_repairs_peers(&one, &two);
+    assert_repairs_device(&one, &two);
     if one.node.with_device(async |device| device.mode()) == Mode::Kernel {
-        repairs_endpoint(&one, &two);
-        recreates_link(&one, &two);
+        assert_repairs_endpoint(&one, &two);
+        assert_recreates_link(&one, &two);
     }
 }
 
 /// Removes the addresses and routes of the interface; each one is restored.
-fn repairs_link(one: &RunningNode, two: &RunningNode) {
+fn assert_repairs_link(one: &RunningNode, two: &RunningNode) {
     let node = &one.node;
     for (address, length) in [(IpAddr::V4(node.address), 16), (IpAddr::V6(node.ula), 64)] {
         with_links(node, async |links, index| links.remove_address(index, address).await.expect("taken off"));
-        wait_until("the address is back", SETTLE_TIMEOUT, || has(node, address));
+        wait_until("the address is back", SETTLE_TIMEOUT, || has_address(node, address));
 
         with_links(node, async |links, index| {
             let route = links.route(index, address, length).await.expect("routes").expect("the mesh's");
@@ -140,7 +140,7 @@ fn repairs_link(one: &RunningNode, two: &RunningNode) {
 
 /// Changes the MTU of the underlay: that of the mesh interface follows.
 #[track_caller]
-fn follows_underlay_mtu(one: &RunningNode) {
+fn assert_follows_underlay_mtu(one: &RunningNode) {
     // The columns: the MTU of the underlay, and the resulting MTU of the mesh.
     for (below, inside) in [(1400, 1320), (1500, 1420)] {
         with_links(&one.node, async |links, _| {
@@ -156,7 +156,7 @@ fn follows_underlay_mtu(one: &RunningNode) {
 }
 
 /// Removes, changes and adds peers; the agent restores the right ones.
-fn repairs_peers(one: &RunningNode, two: &RunningNode) {
+fn assert_repairs_peers(one: &RunningNode, two: &RunningNode) {
     let node = &one.node;
     let right = node.dump().peers.remove(0);
     let is_right = || {
@@ -196,7 +196,7 @@ fn repairs_peers(one: &RunningNode, two: &RunningNode) {
 }
 
 /// Changes the private key and the port of the device; both are restored.
-fn repairs_device(one: &RunningNode, two: &RunningNode) {
+fn assert_repairs_device(one: &RunningNode, two: &RunningNode) {
     let node = &one.node;
     let mut stranger = Zeroizing::new([0x70; 32]);
     stranger[31] = 0x40;
@@ -217,7 +217,7 @@ fn repairs_device(one: &RunningNode, two: &RunningNode) {
 
 /// Changes the endpoint of the peer; it is restored.
 #[track_caller]
-fn repairs_endpoint(one: &RunningNode, two: &RunningNode) {
+fn assert_repairs_endpoint(one: &RunningNode, two: &RunningNode) {
     let node = &one.node;
     let right = node.dump().peers.remove(0);
     let key = right.key;
@@ -232,7 +232,7 @@ fn repairs_endpoint(one: &RunningNode, two: &RunningNode) {
 }
 
 /// Deletes the interface: it is created again with its peer.
-fn recreates_link(one: &RunningNode, two: &RunningNode) {
+fn assert_recreates_link(one: &RunningNode, two: &RunningNode) {
     let node = &one.node;
     let before = node.index();
     with_links(node, async |links, index| links.delete(index).await.expect("deleted"));

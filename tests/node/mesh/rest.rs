@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use crate::collision::join;
 use crate::namespaces::{Node, no_wireguard};
-use crate::router::{Router, Traffic, connected};
+use crate::router::{Router, Traffic, await_connected};
 use crate::running_node::RunningNode;
 use kit::need;
 use kit::{EVENTUALLY, within};
@@ -51,7 +51,7 @@ fn nodes_at_rest_are_healthy_at_every_second() {
         running_nodes.push(running);
     }
     let all: Vec<&RunningNode> = running_nodes.iter().collect();
-    connected(&all);
+    await_connected(&all);
     let healthy = || all.iter().all(|running| running.check_health_and_tunnels().is_ok());
     assert!(within(EVENTUALLY, healthy), "{:?}", all[0].cli(&["status", "--check"]));
 
@@ -65,7 +65,7 @@ fn nodes_at_rest_are_healthy_at_every_second() {
         watchers.into_iter().map(|one| one.join().expect("its checks")).collect::<Vec<_>>()
     });
 
-    // The first packet through an idle tunnel must also arrive.
+    // The first packet through an idle tunnel must also arrive. This tries each pair without the first node.
     let mut counts = Vec::new();
     for (index, to) in all.iter().enumerate().skip(2) {
         for from in &all[1..index] {

@@ -8,7 +8,7 @@ use serde_json::Value;
 use crate::cluster::Cluster;
 use crate::internet::no_nat;
 use crate::namespaces::{Node, no_wireguard};
-use crate::router::connected;
+use crate::router::await_connected;
 use crate::running_node::{Gossip, RunningNode};
 use kit::{EVENTUALLY, need, wait_until};
 
@@ -41,12 +41,12 @@ fn a_new_key_outlasts_a_restart_of_the_agent_alone() {
 
     cluster[new].node.auth_key = cluster[1].node.auth_key.clone();
     cluster[new].restart_agent();
-    cluster.shows(new, "these changes of node.yaml are not applied yet: key; run 'initctl restart ");
+    cluster.await_status(new, "these changes of node.yaml are not applied yet: key; run 'initctl restart ");
 
     let node = cluster.power_off(new);
     cluster.power_on(new, node);
     cluster.join(new, 1);
-    connected(&[&cluster[1], &cluster[new]]);
+    await_connected(&[&cluster[1], &cluster[new]]);
     assert!(!cluster.run(new, &["status"]).contains("not applied"));
 }
 

@@ -15,9 +15,9 @@ use rtnetlink::LinkBridge;
 
 use crate::churn::{loss, no_loss};
 use crate::collision::{agreed, join, report};
-use crate::insider::three;
+use crate::insider::start_three_nodes;
 use crate::namespaces::{Node, block_on, no_wireguard};
-use crate::router::{Insider, Router, Traffic, connected};
+use crate::router::{Insider, Router, Traffic, await_connected};
 use crate::running_node::{Gossip, RunningNode, SETTLE_TIMEOUT};
 use kit::need;
 use kit::{EVENTUALLY, wait_until, within};
@@ -83,7 +83,7 @@ fn a_host_moves(lossy: bool) {
     }
     let all: Vec<&RunningNode> = running_nodes.iter().collect();
     wait_until("all know all", EVENTUALLY, || agreed(&all).is_some());
-    connected(&all);
+    await_connected(&all);
     let [one, two, three, moved] = all[..] else { panic!("four nodes") };
     let name = &moved.node.interface;
     assert_eq!(gossip_address(one, name), Some(Router::address(4).into()));
@@ -106,7 +106,8 @@ fn a_host_moves(lossy: bool) {
     // The other nodes send first, before the moved node has any data to send.
     let reaches = |running: &&RunningNode| running.node.reaches(&moved.node);
     let all_reach = || [one, two, three].iter().all(reaches);
-    assert!(if lossy { within(limit, all_reach) } else { all_reach() }, "{}", moved.log());
+    let is_reached = if lossy { within(limit, all_reach) } else { all_reach() };
+    assert!(is_reached, "{}", moved.log());
     let reached = began.elapsed();
     eprintln!("all see it at its new address after {seen:.1?}, and reach it through the mesh after {reached:.1?}");
     assert!(reached <= limit, "{reached:?}");
@@ -123,8 +124,10 @@ fn a_host_moves(lossy: bool) {
     assert!(try_members(moved).is_some(), "its gossip has exited: {}", gossip_log(moved));
     assert!(!gossip_log(moved).contains("shutdown"), "{}", gossip_log(moved));
     assert_eq!(report(moved)["self"]["node_id"], id);
-    let same = || agreed(&all).is_some();
-    assert!(if lossy { within(limit, same) } else { same() }, "and all have the addresses in the mesh that they had");
+
+    let all_agree = || agreed(&all).is_some();
+    let is_agreed = if lossy { within(limit, all_agree) } else { all_agree() };
+    assert!(is_agreed, "the nodes disagree about their mesh addresses");
     for traffic in traffic {
         let (sent, lost) = traffic.end();
         assert!(lossy || lost == 0, "{lost} of {sent} packets between others");
@@ -188,7 +191,7 @@ fn peers_learn_a_reconfigured_address_as_soon_as_the_agent_runs() {
     });
 
     join(&moved, 1);
-    connected(&[&one, &moved]);
+    await_connected(&[&one, &moved]);
     let peer_address = |running: &RunningNode| {
         let endpoint = running.node.dump().peers.into_iter().find_map(|peer| peer.endpoint);
         endpoint.map(|endpoint| endpoint.ip())
@@ -255,7 +258,7 @@ fn joins_back_off_from_an_address_that_now_belongs_to_another_cluster() {
     need!(no_wireguard());
 
     let router = Router::new();
-    let [one, two, third] = three(&router, Node::new());
+    let [one, two, third] = start_three_nodes(&router, Node::new());
     let address = Router::address(3);
     let name = third.node.interface.clone();
 

@@ -204,9 +204,11 @@ impl Traffic {
                 let next = Instant::now() + Duration::from_millis(100);
                 sent += 1;
                 let mut text = [0; 8];
-                let asked = source.send(&sent.to_be_bytes());
-                let answered = asked.and_then(|_| receive(|| source.recv(&mut text))).is_ok();
-                lost += u32::from(!answered);
+                let is_answered =
+                    source.send(&sent.to_be_bytes()).is_ok() && receive(|| source.recv(&mut text)).is_ok();
+                if !is_answered {
+                    lost += 1;
+                }
                 let pause = next.saturating_duration_since(Instant::now());
                 if stopped.recv_timeout(pause) != Err(mpsc::RecvTimeoutError::Timeout) {
                     return (sent, lost);
@@ -250,7 +252,7 @@ pub fn between(from: &RunningNode, to: &RunningNode) -> String {
 
 /// Waits until each of `running_nodes` has a tunnel to each other.
 #[track_caller]
-pub fn connected(running_nodes: &[&RunningNode]) {
+pub fn await_connected(running_nodes: &[&RunningNode]) {
     for running in running_nodes {
         for other in running_nodes.iter().filter(|other| other.node.interface != running.node.interface) {
             let is_connected = || peer(running, &other.node.interface)["connected"] == true;

@@ -73,8 +73,8 @@ impl RunningNode {
         }
         configure(&node, advertise, networking);
         let (link, _) = node.up();
-        let gossip = gossip(&node, kind);
-        let agent = agent(&node);
+        let gossip = start_gossip(&node, kind);
+        let agent = start_agent(&node);
         let peers = node.root.join("run/cluster-os/peers.json");
         wait_until("the agent's first report", EVENTUALLY, || peers.exists());
         RunningNode { node, link, kind, gossip, agent }
@@ -88,7 +88,7 @@ impl RunningNode {
     /// Kills and restarts the gossip program.
     pub fn restart_gossip(&mut self) {
         self.gossip.end();
-        self.gossip = gossip(&self.node, self.kind);
+        self.gossip = start_gossip(&self.node, self.kind);
     }
 
     /// Restarts programs that have ended, as PID 1 does.
@@ -107,7 +107,7 @@ impl RunningNode {
     pub fn restart_agent(&mut self) {
         self.agent.end();
         let _ = fs::remove_file(self.node.root.join("run/cluster-os/peers.json"));
-        self.agent = agent(&self.node);
+        self.agent = start_agent(&self.node);
     }
 
     /// Changes the address of the node: gossip leaves the cluster and restarts with the new one. The tunnels stay.
@@ -201,7 +201,7 @@ fn configure(node: &Node, advertise: &str, networking: &str) {
 }
 
 /// Starts the gossip program of the node.
-fn gossip(node: &Node, kind: Gossip) -> Process {
+fn start_gossip(node: &Node, kind: Gossip) -> Process {
     let configuration = node.root.join("run/cluster-os/serf.json");
     let command = match kind {
         Gossip::Ours => match &node.programs {
@@ -229,7 +229,7 @@ fn released_gossipd(programs: &Path, configuration: &Path) -> Command {
 }
 
 /// Starts `node-agent start`.
-fn agent(node: &Node) -> Process {
+fn start_agent(node: &Node) -> Process {
     start(node, node.command(&["start"]), "agent.log")
 }
 

@@ -19,7 +19,7 @@ use kit::within;
 /// Runs the stand-in for the unit `node-yaml` on these machines, until exactly the keys `names` can log in to each.
 /// `names` has one letter for each key, as in `"ab"`.
 #[track_caller]
-fn follow(cluster: &Cluster, numbers: &[u8], names: &str) {
+fn activate_until_keys(cluster: &Cluster, numbers: &[u8], names: &str) {
     let logins = || Vec::from_iter(numbers.iter().map(|number| activate(&cluster[*number].node.root)));
     let has_followed = within(TURNS_TIMEOUT, || logins().iter().all(|found| found.as_deref() == Some(names)));
     assert!(has_followed, "{:?}\n{}", logins(), String::from_iter(numbers.iter().map(|number| cluster[*number].log())));
@@ -51,7 +51,7 @@ fn machines_get_a_second_key_and_lose_the_first() {
     let said = publish(&cluster, 1, &laptop, &["config", "edit", "--all"], &format!("cp {both}"));
     assert!(said.contains("+ login.ssh_authorized_keys: ssh-ed25519"), "{said}");
     assert!(!said.contains("hunter2"), "{said}");
-    follow(&cluster, &[1, 2], "ab");
+    activate_until_keys(&cluster, &[1, 2], "ab");
 
     // The other settings come after the keys.
     let has_settings = || {
@@ -84,19 +84,19 @@ fn machines_get_a_second_key_and_lose_the_first() {
     let removal = signed("-n clusteros-config -f b");
     publish(&cluster, 2, &laptop, &["config", "apply", "--all", &removal], "");
 
-    let shows = |cluster: &Cluster, text: &str| {
+    let await_in_nodes = |cluster: &Cluster, text: &str| {
         let table = || cluster[2].cli(&["nodes"]).1;
         assert!(within(TURNS_TIMEOUT, || table().contains(text)), "no {text:?} in {}", table());
     };
-    shows(&cluster, &format!("lacks still works on {}\n", cluster.name(1)));
-    shows(&cluster, &format!("may still work on {}: no answer in time", absent.interface));
-    follow(&cluster, &[1, 2], "b");
+    await_in_nodes(&cluster, &format!("lacks still works on {}\n", cluster.name(1)));
+    await_in_nodes(&cluster, &format!("may still work on {}: no answer in time", absent.interface));
+    activate_until_keys(&cluster, &[1, 2], "b");
     assert!(cluster[2].cli(&["config", "apply", "--all", &removal]).2.contains("an earlier state of the cluster"));
 
     // A machine that was off catches up.
     boot(&absent.root, &laptop.login(&["a"]));
     cluster.power_on(3, absent);
-    follow(&cluster, &[3], "b");
+    activate_until_keys(&cluster, &[3], "b");
     cluster.converge(&[1, 2, 3, 4], &[]);
 
     // The versions stay valid for a machine that has never had the cluster's first key.
@@ -114,6 +114,6 @@ fn machines_get_a_second_key_and_lose_the_first() {
         shared_config::history(&Paths::new(cluster[number].node.root.clone())).in_force().map(|it| it.statement.serial)
     };
     assert!(within(TURNS_TIMEOUT, || serial(number) == Some(2)), "{}", cluster[number].log());
-    shows(&cluster, "CONFIG\n");
+    await_in_nodes(&cluster, "CONFIG\n");
     assert!(!cluster.path(4, "cluster-config.json").exists());
 }

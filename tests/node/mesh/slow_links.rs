@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use crate::internet::{Internet, Nat, SERVER, no_nat};
 use crate::link::{BURST_BYTES, Limits, Link, no_limits};
 use crate::namespaces::{Node, receive};
-use crate::router::connected;
+use crate::router::await_connected;
 use kit::network::Namespace;
 use kit::{EVENTUALLY, need};
 
@@ -68,7 +68,7 @@ fn a_node_joins_and_sends_a_stream_over_a_slow_uplink() {
     let uplink = Link::limit(home.namespace(), "wire", UPLINK);
     let server = internet.server(Node::new(), 10);
     let client = home.start(Node::new(), 10, SERVER);
-    connected(&[&server, &client]);
+    await_connected(&[&server, &client]);
 
     let address = (server.node.address, 9);
     let listener = server.node.namespace.bind(|| TcpListener::bind(address));
@@ -88,5 +88,5 @@ fn a_node_joins_and_sends_a_stream_over_a_slow_uplink() {
     assert!(began.elapsed() >= time_for(sent.len()), "{:?}", began.elapsed());
     assert!(received == sent, "the stream has changed");
     assert!(uplink.counters().sent_bytes > sent.len() as u64, "{:?}", uplink.counters());
-    connected(&[&server, &client]);
+    await_connected(&[&server, &client]);
 }

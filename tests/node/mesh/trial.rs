@@ -6,7 +6,7 @@ use clusteros_init::upkeep::checks::Check;
 use clusteros_init::upkeep::upgrade::Baseline;
 
 use crate::machine::site::Site;
-use crate::machine::{Machine, connected, eventually, no_machines, release};
+use crate::machine::{Machine, await_connected, eventually, no_machines, release};
 use kit::need;
 
 const BASELINE: &str = "var/lib/cluster-os/trial.json";
@@ -46,7 +46,7 @@ pub fn install_briefly(site: &Site, machine: &Machine, version: &str, image: &st
 
 /// Reboots into `version`, and checks that it is rolled back because of `check`. Returns the message to the owner.
 #[track_caller]
-pub fn rolls_back(machine: &Machine, version: &str, check: Check) -> String {
+pub fn assert_rolls_back(machine: &Machine, version: &str, check: Check) -> String {
     machine.shell("initctl reboot");
     eventually("the trial boot", || machine.version() == version);
     eventually("its end", || machine.version() == "1" || machine.console().contains("is marked good\n"));
@@ -90,7 +90,7 @@ fn a_login_is_tested_without_a_trace_and_units_that_need_not_run_fail_no_trial()
     machine.shell("initctl reboot");
     eventually("the trial waits for web", || machine.console().contains("2 is not good yet: the unit web"));
     machine.run("initctl stop web");
-    machine.settles_on("2");
+    machine.await_settled_on("2");
     assert_eq!(baseline(&machine).checks, checks);
 }
 
@@ -108,15 +108,15 @@ fn an_image_that_drops_the_owners_units_or_would_refuse_its_successor_is_rolled_
         sed -i s/unit.renamed/unit.ssh/ etc/cluster-os/units.d/*
         mount -t tmpfs none config/units.d";
     install_briefly(&site, &machine, "2", renames);
-    let told = rolls_back(&machine, "2", Check::Unit("web".to_owned()));
+    let told = assert_rolls_back(&machine, "2", Check::Unit("web".to_owned()));
     assert!(told.contains("units.d of the partition config is left out"), "{told}");
 
     install_briefly(&site, &machine, "3", &format!("echo {} >etc/cluster-os/upgrade.pub", release::public_key()));
-    let told = rolls_back(&machine, "3", Check::Signature);
+    let told = assert_rolls_back(&machine, "3", Check::Signature);
     assert!(told.contains("would refuse the channel's next release"), "{told}");
 
     install_briefly(&site, &machine, "4", "mount -t tmpfs none config/units.d");
-    let told = rolls_back(&machine, "4", Check::Unit("web".to_owned()));
+    let told = assert_rolls_back(&machine, "4", Check::Unit("web".to_owned()));
     assert!(told.contains("the unit web has vanished"), "{told}");
 }
 
@@ -131,7 +131,7 @@ fn an_image_may_rename_its_units_but_not_disable_what_the_owner_uses() {
     let with_storage = |script: &str| format!("{}\n{script}", image_unit("storage", true));
 
     install_briefly(&site, &machine, "2", &image_unit("storage", false));
-    rolls_back(&machine, "2", Check::Unit("web".to_owned()));
+    assert_rolls_back(&machine, "2", Check::Unit("web".to_owned()));
 
     install_briefly(
         &site,
@@ -139,11 +139,11 @@ fn an_image_may_rename_its_units_but_not_disable_what_the_owner_uses() {
         "3",
         &with_storage("echo unit.ssh.enabled = false >etc/cluster-os/units.d/off.toml"),
     );
-    rolls_back(&machine, "3", Check::Login);
+    assert_rolls_back(&machine, "3", Check::Login);
 
     install(&site, &machine, "4", &with_storage("sed -i s/unit.ssh/unit.sshd/ etc/cluster-os/units.d/*"));
     machine.shell("initctl reboot");
-    machine.settles_on("4");
+    machine.await_settled_on("4");
     assert_eq!(site.ssh("a", &machine, "initctl status sshd").0, Some(0));
 }
 
@@ -156,11 +156,11 @@ fn a_unit_that_an_image_broke_fails_later_trials_until_the_owner_gives_it_up() {
     let web = || Check::Unit("web".to_owned());
 
     install_briefly(&site, &machine, "2", "touch var/spoilt");
-    rolls_back(&machine, "2", web());
-    machine.finds("what worked before 2 still fails");
+    assert_rolls_back(&machine, "2", web());
+    machine.await_finding("what worked before 2 still fails");
 
     install_briefly(&site, &machine, "3", ":");
-    let told = rolls_back(&machine, "3", web());
+    let told = assert_rolls_back(&machine, "3", web());
     let (_, advice) = told.split_once("give it up with '").expect(&told);
     let (command, _) = advice.split_once('\'').expect(advice);
 
@@ -168,7 +168,7 @@ fn a_unit_that_an_image_broke_fails_later_trials_until_the_owner_gives_it_up() {
     assert!(!machine.status().contains("still fails"), "{}", machine.status());
     install(&site, &machine, "4", ":");
     machine.shell("initctl reboot");
-    machine.settles_on("4");
+    machine.await_settled_on("4");
 }
 
 /// Tags: long
@@ -179,13 +179,13 @@ fn an_image_that_breaks_logins_or_services_is_rolled_back_also_with_a_damaged_ba
     let machine = site.plan(1).units(WEB).start();
 
     install_briefly(&site, &machine, "2", &format!("{NO_LOGIN}; rm usr/bin/httpd"));
-    let told = rolls_back(&machine, "2", Check::Unit("web".to_owned()));
+    let told = assert_rolls_back(&machine, "2", Check::Unit("web".to_owned()));
     assert!(told.contains("the unit web"), "{told}");
     assert!(told.contains("a login by SSH fails"), "{told}");
 
     install_briefly(&site, &machine, "3", NO_LOGIN);
     fs::write(machine.path(BASELINE), "{").expect("a damaged file");
-    let told = rolls_back(&machine, "3", Check::Login);
+    let told = assert_rolls_back(&machine, "3", Check::Login);
     assert!(told.contains("must be owned by"), "{told}");
     assert!(told.contains("trial.json was damaged"), "{told}");
 
@@ -194,7 +194,7 @@ fn an_image_that_breaks_logins_or_services_is_rolled_back_also_with_a_damaged_ba
     machine.shell("initctl reboot");
     eventually("the trial waits", || machine.console().contains("4 is not good yet: a login by SSH fails"));
     fs::remove_file(machine.path(BASELINE)).expect("a baseline");
-    machine.settles_on("4");
+    machine.await_settled_on("4");
 }
 
 /// Tags: long
@@ -212,14 +212,14 @@ fn an_image_that_loses_its_peers_or_its_channel_is_rolled_back() {
         ("3", filter("output", "tcp dport 8080 reject with tcp reset"), Check::Channel),
     ];
     for (version, image, check) in faults {
-        connected(&machines);
+        await_connected(&machines);
         install_briefly(&site, &machines[0], version, &image);
-        rolls_back(&machines[0], version, check);
+        assert_rolls_back(&machines[0], version, check);
     }
 
-    connected(&machines);
+    await_connected(&machines);
     install(&site, &machines[0], "4", ":");
     machines[0].shell("initctl reboot");
-    machines[0].settles_on("4");
+    machines[0].await_settled_on("4");
     assert!(baseline(&machines[0]).checks.is_superset(&[Check::Peer, Check::Channel].into()));
 }

@@ -54,7 +54,7 @@ fn two_nodes_reach_each_other_and_nothing_is_done_twice() {
     wg_agrees(&one, &two);
 
     if mode == Mode::Kernel {
-        assert!(first.ended().success(), "{}", first.log());
+        assert!(first.await_exit().success(), "{}", first.log());
     }
 }
 
@@ -307,7 +307,7 @@ fn down_leaves_nothing_and_has_nothing_to_say() {
         assert_eq!(node.index(), None);
     }
 
-    assert!(agent.ended().success(), "{}", agent.log());
+    assert!(agent.await_exit().success(), "{}", agent.log());
     assert!(!node.socket().exists());
 }
 
@@ -320,7 +320,7 @@ fn a_device_that_went_away_is_absent() {
         assert!(node.run(&["wg0", "--down"]).status.success());
         device.dump().await.expect_err("gone").to_string()
     });
-    agent.ended();
+    agent.await_exit();
     assert_eq!(error, format!("there is no WireGuard link {}; is `node-agent wg0` up?", node.interface));
 }
 
@@ -346,7 +346,7 @@ fn the_process_in_user_space_ends_when_told_and_when_it_lost_its_link() {
     for signal in [libc::SIGTERM, libc::SIGINT] {
         let (mut agent, _) = node.up_in_user_space();
         agent.signal(signal);
-        assert_eq!(agent.ended().code(), Some(0), "{}", agent.log());
+        assert_eq!(agent.await_exit().code(), Some(0), "{}", agent.log());
         assert_eq!(node.index(), None);
         assert!(!node.socket().exists());
     }
@@ -359,7 +359,7 @@ fn the_process_in_user_space_ends_when_told_and_when_it_lost_its_link() {
             links.delete(link.index).await.expect("deleted");
         });
     });
-    assert_eq!(agent.ended().code(), Some(1));
+    assert_eq!(agent.await_exit().code(), Some(1));
     let line = format!(
         "node-agent: error: unable to bring up {}: the link is gone: it was deleted; run the same command again to \
          continue\n",
@@ -379,7 +379,7 @@ fn the_process_in_user_space_ends_when_told_and_when_it_lost_its_link() {
     let text = String::from_utf8_lossy(&again.stderr);
     assert!(text.contains("another process serves it already"), "{text}");
     agent.signal(libc::SIGTERM);
-    agent.ended();
+    agent.await_exit();
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::os::unix::fs::symlink;
 use clusteros_init::findings::Kind;
 
 use crate::machine::site::Site;
-use crate::machine::{Machine, connected, eventually, image, no_machines, succeeded};
+use crate::machine::{Machine, await_connected, eventually, image, no_machines, succeeded};
 use kit::need;
 
 /// An image without gossipd. Its trial fails after 5 s instead of ten minutes.
@@ -28,7 +28,7 @@ fn only_the_owners_key_logs_in_also_after_cluster_yaml_has_replaced_it() {
     let site = Site::new();
     let machines = [1, 2].map(|number| site.plan(number).start());
     let [first, second] = &machines;
-    connected(&machines);
+    await_connected(&machines);
     for machine in &machines {
         eventually("a logs in", || logs_in(&site, "a", machine));
         assert!(is_refused(&site, "b", machine));
@@ -69,13 +69,13 @@ fn a_good_release_is_kept_and_a_broken_one_is_rolled_back_and_reported() {
         });
     };
     install("2", "echo two >etc/release");
-    site.receiver.awaits("the upgrade to 2 is done");
+    site.receiver.await_post("the upgrade to 2 is done");
     assert!(ssh("initctl logs upgrade").contains("2 is marked good"));
 
     install("3", BROKEN);
-    site.receiver.awaits("n1: rolled back from 3 to 2");
-    machine.has_posted(&Kind::Upgrade);
-    machine.has_posted(&Kind::Rollback);
+    site.receiver.await_post("n1: rolled back from 3 to 2");
+    machine.await_posted(&Kind::Upgrade);
+    machine.await_posted(&Kind::Rollback);
     assert_eq!(machine.boots(), ["1", "2", "3", "3", "3", "2"]);
     assert_eq!(ssh("cat /etc/release"), "two\n");
     let status = ssh("node-agent status");
@@ -98,13 +98,13 @@ fn an_upgrade_replaces_the_programs_of_another_directory() {
     plan.image = image::with_programs(&site.shared);
     let machine = plan.start();
     let mark = || machine.run("tail -c 5 /proc/$(pidof logd)/exe");
-    machine.settles_on("1");
+    machine.await_settled_on("1");
     assert_eq!(mark(), "other");
 
     site.release("a", "2", ":");
     machine.run("cat /shared/new.upgrade /shared/new.upgrade.sig >/tmp/signed && node-agent upgrade /tmp/signed");
     machine.shell("initctl reboot");
-    machine.settles_on("2");
+    machine.await_settled_on("2");
     assert_ne!(mark(), "other");
 }
 
@@ -124,8 +124,8 @@ fn an_edit_tests_its_new_urls_and_a_wrong_one_is_a_finding() {
     assert!(said.contains("warning: a test alert to the new alerts.url has failed"), "{said}");
     assert!(said.contains("warning: unable to read the channel"), "{said}");
     assert!(!said.contains("secret"), "{said}");
-    machine.finds("a test alert to the new alerts.url has failed");
-    machine.finds("unable to use the upgrade channel");
+    machine.await_finding("a test alert to the new alerts.url has failed");
+    machine.await_finding("unable to use the upgrade channel");
 
     let said = share(site.alerts() + &site.channel("3d"));
     assert!(!said.contains("warning: a test alert"), "{said}");
@@ -151,7 +151,7 @@ fn a_failed_test_post_is_repeated_and_is_no_alert_once_it_has_arrived() {
     let said = share(site.alerts());
     assert!(said.contains("warning: a test alert to the new alerts.url has failed"), "{said}");
 
-    site.receiver.awaits("This is a test");
+    site.receiver.await_post("This is a test");
     eventually("the end of the finding", || !machine.status().contains("a test alert"));
     assert_eq!(site.receiver.posts("has failed"), [""; 0]);
 }
@@ -163,15 +163,15 @@ fn a_power_cut_alerts_although_shutdowns_are_muted_and_removal_closes_the_alert(
     let site = Site::new();
     let machines = [1, 2].map(|number| site.plan(number).settings(&site.alerts()).start());
     let [first, second] = &machines;
-    connected(&machines);
+    await_connected(&machines);
     eventually("the first heartbeat", || site.receiver.heartbeats() > 0);
     assert_eq!(first.shell("node-agent alerts mute n2/mising").0, Some(1));
     first.run("node-agent alerts mute n2/missing/shutdown");
 
     second.power_off();
-    site.receiver.awaits("n2: missing; check its power");
+    site.receiver.await_post("n2: missing; check its power");
     first.run("node-agent remove n2");
-    first.finds("accepts a repair stick");
+    first.await_finding("accepts a repair stick");
     let heartbeats = site.receiver.heartbeats();
     eventually("two more rounds", || site.receiver.heartbeats() > heartbeats + 1);
     assert!(!first.run("node-agent alerts").contains("open: "), "{}", first.run("node-agent alerts"));

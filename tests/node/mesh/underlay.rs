@@ -10,7 +10,7 @@ use nix::sched::{CloneFlags, unshare};
 use crate::internet::no_nat;
 use crate::namespaces::{Node, block_on, no_wireguard};
 use crate::roaming::try_members;
-use crate::router::connected;
+use crate::router::await_connected;
 use crate::running_node::RunningNode;
 use kit::need;
 use kit::{EVENTUALLY, wait_until};
@@ -48,7 +48,7 @@ fn renumber(node: &Node, old: &str, new: &str) {
 
 /// Waits until the gossip of `running` shows a living member at `address`.
 #[track_caller]
-fn shows(running: &RunningNode, address: &str) {
+fn await_member_at(running: &RunningNode, address: &str) {
     wait_until(address, EVENTUALLY, || {
         let members = try_members(running).unwrap_or_default();
         members
@@ -133,8 +133,8 @@ fn hosts_with_only_ipv6_need_no_setting() {
     renumber(&two, "192.0.2.2", "2001:db8::2");
     let one = RunningNode::start(one, "");
     let two = RunningNode::start(two, "");
-    shows(&one, "2001:db8::2");
-    connected(&[&one, &two]);
+    await_member_at(&one, "2001:db8::2");
+    await_connected(&[&one, &two]);
     assert!(one.node.reaches(&two.node));
 }
 
@@ -142,11 +142,11 @@ fn hosts_with_only_ipv6_need_no_setting() {
 fn nodes_without_a_default_route_find_each_other_after_renumbering() {
     need!(no_wireguard());
     let [one, two] = pair(["lan", "lan"]).map(|node| RunningNode::start(node, ""));
-    connected(&[&one, &two]);
+    await_connected(&[&one, &two]);
     renumber(&one.node, "192.0.2.1", "203.0.113.1");
     renumber(&two.node, "192.0.2.2", "203.0.113.2");
-    shows(&one, "203.0.113.2");
-    shows(&two, "203.0.113.1");
+    await_member_at(&one, "203.0.113.2");
+    await_member_at(&two, "203.0.113.1");
     wait_until("a packet arrives", EVENTUALLY, || one.node.reaches(&two.node));
 }
 
@@ -165,9 +165,9 @@ fn a_node_follows_the_address_of_its_dns_name() {
         mount(Some(&hosts), "/etc/hosts", None::<&str>, MsFlags::MS_BIND, None::<&str>).expect("a mount");
         let one = RunningNode::start(one, "");
         let mut two = RunningNode::start(two, "home.test");
-        shows(&one, "192.0.2.3");
+        await_member_at(&one, "192.0.2.3");
         fs::write(&hosts, "192.0.2.4 home.test\n").expect("a file");
-        shows(&one, "192.0.2.4");
+        await_member_at(&one, "192.0.2.4");
         assert!(two.cli(&["invite", "--env"]).1.contains("NODE_JOIN=home.test:7946,"));
 
         // While the name does not resolve, a start uses its last address.
@@ -175,7 +175,7 @@ fn a_node_follows_the_address_of_its_dns_name() {
         two.reconfigure("home.test", "");
         let warning = "; this node announces 192.0.2.4, as before";
         wait_until("the status says so", EVENTUALLY, || two.cli(&["status"]).1.contains(warning));
-        shows(&two, "192.0.2.4");
+        await_member_at(&two, "192.0.2.4");
     };
     std::thread::spawn(test).join().expect("the test");
 }
@@ -188,12 +188,12 @@ fn a_node_that_started_before_its_uplink_leaves_the_bridge_of_its_containers() {
         node.namespace.run(&format!("ip {command}"));
     }
     let running = RunningNode::start(node, "");
-    shows(&running, "172.17.0.1");
+    await_member_at(&running, "172.17.0.1");
 
     // The network has no router, and the node no seed, so no route names the new address.
     let other = Node::new();
     running.node.namespace.wire(&other.namespace);
-    shows(&running, "192.0.2.1");
+    await_member_at(&running, "192.0.2.1");
 }
 
 #[test]

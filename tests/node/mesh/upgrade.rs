@@ -13,7 +13,7 @@ use clusteros_init::gossip::node::UPGRADE_QUERY;
 use serde_json::{Value, json};
 
 use crate::machine::site::Site;
-use crate::machine::{Machine, Plan, connected, no_machines, release};
+use crate::machine::{Machine, Plan, await_connected, no_machines, release};
 use crate::running_node::{Process, SETTLE_TIMEOUT};
 use kit::need;
 use kit::{EVENTUALLY, within};
@@ -99,7 +99,7 @@ fn cut_power(machine: &Machine, witness: &Machine) {
 
 /// Waits until the command exits or its own machine reboots. Returns the command's exit code and its output without
 /// times and progress. The machine n3 loses its power during its shutdown.
-fn follow(machines: &[Machine], (mut command, log): (Process, PathBuf)) -> (Option<i32>, String) {
+fn drive_rollout(machines: &[Machine], (mut command, log): (Process, PathBuf)) -> (Option<i32>, String) {
     let mut status = None;
     let ended = within(ROLLOUT_TIMEOUT, || {
         // A shutdown here is so fast that a machine could end before it has sent the outcome of its drain. So the unit
@@ -145,7 +145,7 @@ fn machines_are_upgraded_one_after_another() {
         4 => k3s_agent(&site, number).container().start(),
         _ => k3s_agent(&site, number).units(HOLD).start(),
     });
-    connected(&machines);
+    await_connected(&machines);
     let [own, first, second, container] = machines.each_ref().map(|machine| &machine.name);
     let versions = |machines: &[Machine]| machines[..3].iter().map(Machine::version).collect::<Vec<_>>();
 
@@ -156,7 +156,7 @@ fn machines_are_upgraded_one_after_another() {
     let foreign = directory.join("foreign.upgrade");
     fs::write(&foreign, changed).expect("another file");
     let command = upgrade_all(&site, &machines[0], "/shared/foreign.upgrade");
-    let (code, output) = follow(&machines, command);
+    let (code, output) = drive_rollout(&machines, command);
     assert_eq!(code, Some(1), "{output}");
     assert!(output.contains("its signature is not of this system's key"), "{output}");
 
@@ -167,7 +167,7 @@ fn machines_are_upgraded_one_after_another() {
     assert_eq!(code, Some(1), "{err}");
     assert!(err.contains(&format!("{own} upgrades all nodes already; ")), "{err}");
 
-    let (code, output) = follow(&machines, command);
+    let (code, output) = drive_rollout(&machines, command);
     let left_out = format!("{container}: left out: it does not boot from such a disk; replace its image\n");
     // The stand-in for Kubernetes reports no budgets.
     let unchecked = "node-agent: warning: unable to check the PodDisruptionBudgets: no k3s server has reported them; if \
@@ -186,7 +186,7 @@ fn machines_are_upgraded_one_after_another() {
 
     // The reboot of the coordinator ends the command.
     let command = upgrade_all(&site, &machines[0], &good);
-    let (code, output) = follow(&machines, command);
+    let (code, output) = drive_rollout(&machines, command);
     let done = |name: &str| {
         format!("{name}: 3 is installed\n{name}: {name} has no pods to move\n{name}: it runs 3, and is healthy\n")
     };
@@ -194,7 +194,7 @@ fn machines_are_upgraded_one_after_another() {
     let lines = [left_out.clone(), unchecked.to_owned(), done(first), done(second), last];
     assert!(code.is_none(), "{output}");
     assert!(output.starts_with(&lines.concat()), "{output}");
-    machines[0].settles_on("3");
+    machines[0].await_settled_on("3");
     assert_eq!(versions(&machines), ["3", "3", "3"]);
     let cordons = fs::read_to_string(directory.join("told")).expect("what Kubernetes was told");
     // Each machine has cordoned itself once. The first stayed cordoned after its rollback, because the unit k3s-node,
@@ -207,9 +207,9 @@ fn machines_are_upgraded_one_after_another() {
     assert!(!log.contains("clusteros-upgrade"), "{log}");
 
     // A repeated rollout has nothing to do.
-    connected(&machines);
+    await_connected(&machines);
     let command = upgrade_all(&site, &machines[0], &good);
-    let (code, output) = follow(&machines, command);
+    let (code, output) = drive_rollout(&machines, command);
     let names = [own, first, second];
     let already: String = names.iter().map(|name| format!("{name}: has 3 already\n")).collect();
     assert_eq!((code, output), (Some(0), format!("{left_out}{already}done: 3 machines have 3")));

@@ -18,7 +18,7 @@ use serde_json::Value;
 
 use crate::lan::Switch;
 use crate::namespaces::{Node, no_wireguard};
-use crate::router::connected;
+use crate::router::await_connected;
 use crate::running_node::{Gossip, RunningNode, SETTLE_TIMEOUT};
 use kit::need;
 use kit::network::Namespace;
@@ -64,7 +64,9 @@ impl Server {
 impl Drop for Server {
     fn drop(&mut self) {
         self.must_stop.store(true, Ordering::Relaxed);
-        drop(self.thread.take().map(JoinHandle::join));
+        if let Some(thread) = self.thread.take() {
+            drop(thread.join());
+        }
     }
 }
 
@@ -81,7 +83,9 @@ impl Site {
         let mut services = Vec::new();
         // Otherwise the bridge changes its MAC address with its ports.
         ip(&switch.0, "link set switch address 02:00:00:00:00:fe");
-        let start = |(number, role): (u8, &&str)| {
+
+        let mut nodes = Vec::new();
+        for (number, role) in (0_u8..).zip(roles) {
             let mut node = Node::new();
             node.join = "192.0.2.1";
             switch.plug(&node, number, Ipv4Addr::new(192, 0, 2, number + 1), ROUTER);
@@ -94,10 +98,9 @@ impl Site {
             let settings = format!(
                 "virtual_ip: {ADDRESS}\nroles: {{k3s: true, enabled: [{role}]}}\nfirewall: {{allow: [80, 6443]}}\n"
             );
-            RunningNode::start_with(node, "", Gossip::Ours, &settings)
-        };
-        let nodes: Vec<_> = (0..).zip(roles).map(start).collect();
-        connected(&Vec::from_iter(&nodes));
+            nodes.push(RunningNode::start_with(node, "", Gossip::Ours, &settings));
+        }
+        await_connected(&Vec::from_iter(&nodes));
         Site { switch, nodes, _services: services }
     }
 
@@ -105,7 +108,8 @@ impl Site {
     fn ask(&self, port: u16) -> Option<String> {
         sleep(PAUSE);
         let mut stream = self.switch.0.enter(|| TcpStream::connect_timeout(&(ADDRESS, port).into(), 5 * PAUSE)).ok()?;
-        stream.set_read_timeout(Some(Duration::from_secs(5))).and_then(|()| stream.write_all(&HELLO)).ok()?;
+        stream.set_read_timeout(Some(Duration::from_secs(5))).ok()?;
+        stream.write_all(&HELLO).ok()?;
         std::io::read_to_string(stream).ok()
     }
 
@@ -203,7 +207,8 @@ fn an_agent_forwards_the_api_until_it_is_drained_or_expelled() {
 
     let kubelet = Server::kubelet(&site.nodes[0].node);
     let credentials = site.nodes[2].node.root.join("var/lib/rancher/k3s/agent");
-    fs::create_dir(&credentials).and_then(|()| fs::write(credentials.join("kubelet.kubeconfig"), "")).expect("a file");
+    fs::create_dir(&credentials).expect("a directory");
+    fs::write(credentials.join("kubelet.kubeconfig"), "").expect("a file");
     let mut drain = site.nodes[2].node.command(&["k3s", "--drain"]);
     site.nodes[2].node.namespace.enter(|| drain.env("CLUSTEROS_STOP_USEC", "3000000").output()).expect("a drain");
     site.expect_holder(0, "a drain without an API");

@@ -59,6 +59,7 @@ fn play(name: &str, secret: &str) -> Count {
     for section in sections {
         let seq = section.first_seq();
         let is_new_connection = section.begins_with_handshake();
+        let seq_starts_again = last_seq == 0 || seq.is_some_and(|seq| seq <= last_seq);
         // A transcript does not show which connection a section has used, so the replay infers it.
         match section.parts.first() {
             Some(RecordedObject { side: Side::Agent, .. }) => {
@@ -66,10 +67,12 @@ fn play(name: &str, secret: &str) -> Count {
                 std::mem::swap(&mut current, streaming.as_mut().expect("a stream goes on"));
             }
             _ if is_new_connection => current = session(secret),
-            // The sequence numbers start again: this is another connection, whose handshake is not recorded.
-            _ if seq.is_some_and(|seq| seq <= last_seq) || last_seq == 0 => {
+            // This is another connection, whose handshake is not recorded.
+            _ if seq_starts_again => {
                 let before = std::mem::replace(&mut current, greeted());
-                streaming.get_or_insert(before);
+                if streaming.is_none() {
+                    streaming = Some(before);
+                }
             }
             _ => {}
         }
@@ -98,9 +101,9 @@ fn play(name: &str, secret: &str) -> Count {
 
         // The output is taken seven bytes at a time, to test partial writes.
         while !current.output().is_empty() {
-            let whole = current.output().len();
-            actual.extend_from_slice(&current.output()[..whole.min(7)]);
-            current.wrote(whole.min(7));
+            let length = current.output().len().min(7);
+            actual.extend_from_slice(&current.output()[..length]);
+            current.wrote(length);
         }
 
         compare(name, &section.title, &expected, &actual, &mut count);

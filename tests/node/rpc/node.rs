@@ -14,14 +14,13 @@ use kit::msgpack_value::Value;
 /// The objects that the agent sent in one section of a transcript.
 pub struct Node {
     expected: Vec<Value>,
-    /// The key of the last query.
-    key: u64,
+    last_query_id: u64,
 }
 
 impl Node {
     /// A node with these recorded objects.
     pub fn new(expected: &[Vec<u8>]) -> Node {
-        Node { expected: expected.iter().map(|bytes| Value::of(bytes)).collect(), key: 0 }
+        Node { expected: expected.iter().map(|bytes| Value::of(bytes)).collect(), last_query_id: 0 }
     }
 
     /// The recorded bodies that contain `key`, in order.
@@ -102,8 +101,8 @@ impl Node {
             }
             NodeRequest::Query(_) if error.is_some() => done_or_refused(),
             NodeRequest::Query(_) => {
-                self.key += 1;
-                session.answer(NodeResponse::QuerySent(self.key));
+                self.last_query_id += 1;
+                session.answer(NodeResponse::QuerySent(self.last_query_id));
                 for body in self.bodies("Type") {
                     let from = body.get("From").name();
                     let reply = match body.get("Type").text().as_str() {
@@ -112,7 +111,7 @@ impl Node {
                         "done" => Reply::Done,
                         other => panic!("{other}"),
                     };
-                    session.reply(self.key, &reply);
+                    session.reply(self.last_query_id, &reply);
                 }
                 return;
             }

@@ -39,16 +39,17 @@ impl Section {
     }
 
     /// The first object that the client sent: the header of a request.
-    fn first(&self) -> Option<Value> {
+    fn first_header(&self) -> Option<Value> {
         self.of(Side::Client).next().map(Value::of)
     }
 
     pub fn first_seq(&self) -> Option<u64> {
-        self.first().map(|header| header.get("Seq").number())
+        self.first_header().map(|header| header.get("Seq").number())
     }
 
     pub fn begins_with_handshake(&self) -> bool {
-        self.title == "no handshake" || self.first().is_some_and(|header| header.get("Command").text() == "handshake")
+        self.title == "no handshake"
+            || self.first_header().is_some_and(|header| header.get("Command").text() == "handshake")
     }
 }
 

@@ -175,12 +175,12 @@ fn random_input_takes_memory_in_proportion_to_its_size() {
         let real = &vectors[generator.below(vectors.len())];
         let bytes = generator.bytes(&real.bytes);
         let layers = Layers { keyring: generator.one_in(4).then_some(&ring), ..PLAIN };
-        let ((), peak) = peak(|| read_all(&bytes, &layers));
+        let ((), peak_bytes) = peak(|| read_all(&bytes, &layers));
 
         // The bound allows for the decompression tables, and for single bytes that decode to much larger empty values.
         let bound = 160 * 1024 + bytes.len() * 200;
-        assert!(peak <= bound, "WIRE_SEED={round}: {} bytes took {peak}", bytes.len());
-        max = max.max(peak as f64 / bound as f64);
+        assert!(peak_bytes <= bound, "WIRE_SEED={round}: {} bytes took {peak_bytes}", bytes.len());
+        max = max.max(peak_bytes as f64 / bound as f64);
     }
 
     eprintln!("{rounds} made up, the largest {:.0} % of its bound", max * 100.0);
@@ -205,9 +205,9 @@ fn memory_bombs_take_little_memory() {
 
     for (name, bytes) in datagrams {
         // 65,507 bytes are the largest UDP payload.
-        let ((), peak) = peak(|| read_all(&bytes[..bytes.len().min(65_507)], &PLAIN));
-        eprintln!("{name}: {} bytes take {peak}", bytes.len());
-        assert!(peak < 8 << 20, "{name}");
+        let ((), peak_bytes) = peak(|| read_all(&bytes[..bytes.len().min(65_507)], &PLAIN));
+        eprintln!("{name}: {} bytes take {peak_bytes}", bytes.len());
+        assert!(peak_bytes < 8 << 20, "{name}");
     }
 
     // A push/pull with this state of Serf.
@@ -215,27 +215,21 @@ fn memory_bombs_take_little_memory() {
         let head = [&b"\x06\x81\xacUserStateLen\xce"[..], &(state.len() as u32).to_be_bytes()].concat();
         [head, state.to_vec()].concat()
     };
+    // The header of a push/pull that announces 16,384 nodes, and a node with 512 bytes of metadata.
+    let nodes_header = &b"\x06\x81\xa5Nodes\xcd\x40\0"[..];
+    let large_node = [&b"\x81\xa4Meta\xda\x02\0"[..], &[0; 512]].concat();
     let streams = [
-        ("nodes", [&b"\x06\x81\xa5Nodes\xcd\x40\0"[..], &[0x80; 16_384]].concat()),
+        ("nodes", [nodes_header, &[0x80; 16_384]].concat()),
         ("names", user(&[&b"\x02\x81\xabLeftMembers"[..], &names(1 << 20)].concat())),
         ("nils", user(&[&b"\x02\x81\xa6Events\xdd\0\x10\0\0"[..], &vec![0xc0; 1 << 20]].concat())),
         ("announced", b"\x0a\x01\x40\0\0".to_vec()),
         ("bomb", bomb(&user(&vec![0; 20_000_000]))),
-        (
-            "bomb of nodes",
-            bomb(
-                &[
-                    &b"\x06\x81\xa5Nodes\xcd\x40\0"[..],
-                    &[&b"\x81\xa4Meta\xda\x02\0"[..], &[0; 512]].concat().repeat(16_384),
-                ]
-                .concat(),
-            ),
-        ),
+        ("bomb of nodes", bomb(&[nodes_header, &large_node.repeat(16_384)].concat())),
     ];
 
     for (name, bytes) in streams {
-        let ((), peak) = peak(|| read_all(&bytes, &PLAIN));
-        eprintln!("{name}: {} bytes take {peak}", bytes.len());
-        assert!(peak < 16 << 20, "{name}");
+        let ((), peak_bytes) = peak(|| read_all(&bytes, &PLAIN));
+        eprintln!("{name}: {} bytes take {peak_bytes}", bytes.len());
+        assert!(peak_bytes < 16 << 20, "{name}");
     }
 }

@@ -111,7 +111,8 @@ impl PacketGenerator {
             0 => out.push(self.0.next() as u8),
             // A number or nil, followed by random bytes.
             1 => {
-                out.push([0xcc, 0xcd, 0xce, 0xcf, 0xd0, 0xd1, 0xd2, 0xd3, 0xca, 0xcb, 0xc0][self.below(11)]);
+                let markers = [0xcc, 0xcd, 0xce, 0xcf, 0xd0, 0xd1, 0xd2, 0xd3, 0xca, 0xcb, 0xc0];
+                out.push(markers[self.below(markers.len())]);
                 (0..length).for_each(|_| out.push(self.0.next() as u8));
             }
             // A field name.
@@ -122,7 +123,8 @@ impl PacketGenerator {
             }
             // Binary data or a string.
             4 => {
-                out.extend_from_slice(&[[0xc4, 0xd9][self.below(2)], length as u8]);
+                let marker = if self.one_in(2) { 0xc4 } else { 0xd9 };
+                out.extend_from_slice(&[marker, length as u8]);
                 (0..length as u8).for_each(|_| out.push(self.0.next() as u8));
             }
             // An array, which sometimes announces a wrong length.

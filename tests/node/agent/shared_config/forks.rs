@@ -4,30 +4,33 @@ use clusteros_init::upkeep::settings::shared_config::history::{Chain, History, M
 use clusteros_init::upkeep::settings::shared_config::link::Link;
 
 use super::versions::{cluster, file, node_yaml, signed};
-use super::{handover, having, long, next, offer};
+use super::{grown_to_limit, handover, history_with, next, offer};
 
 #[test]
 fn an_obsolete_version_gives_its_keys_no_power() {
     let (first, removal) = handover();
     let fork = next(&first, 'B', "AB");
     let ended = signed(&first, 'B', &file("AB", "# both"), |it| it.ends = [fork.links[1].digest()].into());
-    let mut past_chain_start = having(&fork);
+    let mut past_chain_start = history_with(&fork);
 
-    assert_eq!(offer(&mut past_chain_start, &long(next(&fork, 'B', "B"), 'B', "B")), Ok(()));
+    assert_eq!(offer(&mut past_chain_start, &grown_to_limit(next(&fork, 'B', "B"), 'B', "B")), Ok(()));
 
-    // A, which was removed, signs over to the new key X. Three more versions follow, so that the last one does not list
-    // A.
-    let stolen = (0..3).fold(next(&fork, 'A', "AX"), |chain, _| next(&chain, 'X', "X"));
+    // The removed key A adds the new key X. X then signs three versions that no longer list A.
+    let mut stolen = next(&fork, 'A', "AX");
+    for _ in 0..3 {
+        stolen = next(&stolen, 'X', "X");
+    }
+
     let office = signed(&Chain::default(), 'B', &file("BZ", ""), |it| it.cluster = "office".to_owned());
     let foreign = next(&office, 'Z', "Z");
     let mut harmful = Vec::new();
 
     // The columns: the case, the history of the machine, and the chain that it is offered.
     for (what, mut history, chain) in [
-        ("an ended fork", having(&next(&ended, 'B', "B")), &stolen),
-        ("an unknown fork", having(&removal), &stolen),
+        ("an ended fork", history_with(&next(&ended, 'B', "B")), &stolen),
+        ("an unknown fork", history_with(&removal), &stolen),
         ("a version before the start of the chain", past_chain_start, &stolen),
-        ("a version of another cluster", having(&removal), &foreign),
+        ("a version of another cluster", history_with(&removal), &foreign),
         ("that, on a new machine", History::default(), &foreign),
     ] {
         // The chain must be refused, and must not make any key count as removed: the owner could not sign the next
@@ -49,8 +52,8 @@ fn the_end_of_a_conflict_brings_no_removed_key_back() {
     let (first, removal) = handover();
     let ending =
         |letters| signed(&first, 'B', &file(letters, "# both"), |it| it.ends = [removal.links[1].digest()].into());
-    assert!(matches!(offer(&mut having(&removal), &ending("AB")), Err(Refusal::Concurrent { .. })));
-    assert_eq!(offer(&mut having(&removal), &ending("BC")), Ok(()));
+    assert!(matches!(offer(&mut history_with(&removal), &ending("AB")), Err(Refusal::Concurrent { .. })));
+    assert_eq!(offer(&mut history_with(&removal), &ending("BC")), Ok(()));
 }
 
 /// Asserts that `chain` is refused, and that it marks no trusted key as removed. The owner could not sign the next
@@ -69,7 +72,7 @@ fn a_key_of_an_ended_fork_has_no_power_whichever_key_has_ended_it() {
     let fork = next(&first, 'A', "AZ");
     let ends = next(&fork, 'A', "ABZ").links[1..].iter().map(Link::digest).collect();
     let ended = signed(&next(&first, 'A', "AB"), 'B', &file("AB", ""), |it| it.ends = ends);
-    assert_harmless(&having(&ended), &next(&fork, 'Z', "Z"));
+    assert_harmless(&history_with(&ended), &next(&fork, 'Z', "Z"));
 }
 
 /// On a machine that has missed the removal of A, A adds the key X. The owner then changes a setting there, with B.
@@ -77,7 +80,7 @@ fn a_key_of_an_ended_fork_has_no_power_whichever_key_has_ended_it() {
 fn a_key_that_a_removed_key_has_added_cannot_remove_the_owner() {
     let (first, removal) = handover();
     let edited = next(&next(&first, 'A', "ABX"), 'B', "ABX");
-    assert_harmless(&having(&removal), &next(&edited, 'X', "X"));
+    assert_harmless(&history_with(&removal), &next(&edited, 'X', "X"));
 }
 
 #[test]
@@ -85,23 +88,25 @@ fn a_stolen_key_cannot_use_up_the_serials_before_its_removal() {
     let (first, _) = handover();
     // A chain of full length that A has signed, and whose last version has this serial.
     let at_serial = |serial: u64| {
+        // `grown_to_limit` adds MAX_LINKS + 1 versions, and one more follows below.
         let start = signed(&first, 'A', &file("AB", ""), |it| it.serial = serial - MAX_LINKS as u64 - 2);
         let ends = [first.links[0].digest()].into();
-        let mut chain = signed(&long(start, 'A', "AB"), 'A', &file("AB", ""), |it| it.ends = ends);
+        let mut chain = signed(&grown_to_limit(start, 'A', "AB"), 'A', &file("AB", ""), |it| it.ends = ends);
         chain.links.remove(0);
         chain
     };
 
-    assert_eq!(offer(&mut having(&first), &at_serial(u64::MAX)), Err(Refusal::Invalid));
+    assert_eq!(offer(&mut history_with(&first), &at_serial(u64::MAX)), Err(Refusal::Invalid));
 
     // A new machine must accept the same highest serial as the other machines.
     let highest = at_serial((1 << 32) + 1);
-    assert_eq!([having(&first), History::default()].map(|mut it| offer(&mut it, &highest)), [Ok(()), Ok(())]);
+    assert_eq!(offer(&mut history_with(&first), &highest), Ok(()));
+    assert_eq!(offer(&mut History::default(), &highest), Ok(()));
 }
 
 #[test]
 fn a_change_of_keys_wins_over_a_fork_by_the_former_key() {
     let first = next(&Chain::default(), 'A', "A");
     let replaced = next(&next(&first, 'A', "AB"), 'B', "B");
-    assert_eq!(offer(&mut having(&next(&first, 'A', "A")), &replaced), Ok(()));
+    assert_eq!(offer(&mut history_with(&next(&first, 'A', "A")), &replaced), Ok(()));
 }

@@ -100,7 +100,8 @@ fn ssh_is_closed_only_from_a_machine_that_can_try_it() {
     for own in [WEB, "firewall: false"] {
         assert!(refusal(own, closed).is_some_and(|cause| cause.contains("closes port 22")), "{own}");
     }
-    assert_eq!([refusal("firewall: {allow: [22]}", closed), refusal(WEB, OTHER)], [None, None]);
+    assert_eq!(refusal("firewall: {allow: [22]}", closed), None);
+    assert_eq!(refusal(WEB, OTHER), None);
 }
 
 #[test]
@@ -125,7 +126,9 @@ fn an_edited_value_overrides_until_it_is_deleted() {
         }
         assert_eq!(at(&own, "/firewall/allow"), ports);
         assert_eq!(source(&own).as_str(), "node.yaml");
-        assert_eq!(at(&stored(&allowing(&own, &Value::Null), OTHER), "/firewall/allow"), json!([22, 443]));
+
+        let without_list = allowing(&own, &Value::Null);
+        assert_eq!(at(&stored(&without_list, OTHER), "/firewall/allow"), json!([22, 443]));
     }
 }
 
@@ -145,7 +148,8 @@ fn an_invited_machine_follows_later_changes() {
 
     let own = stored(&invited, "");
     let first = json!([[22, 80], {"cluster-domain": "home", "disable": ["traefik"]}, "10.0.0.50", binary("old")]);
-    assert_eq!([settings(&invited), settings(&own)], [first.clone(), first]);
+    assert_eq!(settings(&invited), first);
+    assert_eq!(settings(&own), first);
 
     let k3s = "k3s: {server: {disable: [], secrets-encryption: yes}}";
     let own = stored(&own, &format!("{OTHER}\n{k3s}\nvirtual_ip: 10.0.0.51\n{}", roles(&new_binary)));

@@ -31,7 +31,7 @@ fn offer(history: &mut History, chain: &Chain) -> Result<(), Refusal> {
 }
 
 /// The history of a machine that has accepted `chain`.
-fn having(chain: &Chain) -> History {
+fn history_with(chain: &Chain) -> History {
     let mut history = History::default();
     offer(&mut history, chain).expect("a valid chain");
     history
@@ -39,7 +39,7 @@ fn having(chain: &Chain) -> History {
 
 /// Extends `chain` until it has the maximum length and has lost all its earlier versions. The key `letter` signs the
 /// new versions, which list the keys `letters`.
-fn long(mut chain: Chain, letter: char, letters: &str) -> Chain {
+fn grown_to_limit(mut chain: Chain, letter: char, letters: &str) -> Chain {
     chain = next(&chain, letter, letters);
     for _ in 0..MAX_LINKS {
         let head = chain.links.last().expect("a link");
@@ -56,7 +56,7 @@ fn a_removed_key_cannot_undo_its_removal() {
     let (first, second) = handover();
     let removal = second.links[1].digest();
     let huge = signed(&first, 'A', &file("A", ""), |it| it.serial = 1 << 31);
-    let mut history = having(&second);
+    let mut history = history_with(&second);
 
     for (what, chain) in [
         ("a replay", first.clone()),
@@ -65,7 +65,7 @@ fn a_removed_key_cannot_undo_its_removal() {
         ("a longer fork by a new key", next(&next(&first, 'A', "AC"), 'C', "AC")),
         ("a child", next(&second, 'A', "AB")),
         ("a new beginning", next(&Chain::default(), 'A', "A")),
-        ("a huge serial", long(huge, 'A', "A")),
+        ("a huge serial", grown_to_limit(huge, 'A', "A")),
         ("an end of the removal", signed(&first, 'A', &file("A", ""), |it| it.ends = [removal].into())),
         ("a version without the list", signed(&second, 'B', "firewall: {allow: [22]}", |_| {})),
         ("another file", Chain { file: file("AB", ""), ..next(&second, 'B', "B") }),
@@ -77,13 +77,13 @@ fn a_removed_key_cannot_undo_its_removal() {
         ("another cluster", signed(&second, 'B', &file("AB", ""), |it| it.cluster = "office".to_owned())),
     ] {
         assert!(offer(&mut history, &chain).is_err(), "{what}");
-        assert!(history == having(&second), "{what}");
+        assert!(history == history_with(&second), "{what}");
     }
 
     // A machine that has missed the removal accepts no version that A signs after it. If that machine has followed a
     // fork by A, it gives the fork up for the removal.
-    assert!(offer(&mut having(&first), &next(&second, 'A', "AB")).is_err());
-    assert_eq!(offer(&mut having(&next(&first, 'A', "AB")), &second), Ok(()));
+    assert!(offer(&mut history_with(&first), &next(&second, 'A', "AB")).is_err());
+    assert_eq!(offer(&mut history_with(&next(&first, 'A', "AB")), &second), Ok(()));
 }
 
 #[test]
@@ -101,13 +101,13 @@ fn a_holder_of_the_cluster_key_cannot_change_a_version() {
     for change in changes {
         let mut chain = second.clone();
         change(&mut chain);
-        assert_eq!(offer(&mut having(&first), &chain), Err(Refusal::Invalid));
+        assert_eq!(offer(&mut history_with(&first), &chain), Err(Refusal::Invalid));
     }
 
     let large = signed(&first, 'A', &file("A", &"#".repeat(shared_config::MAX_FILE_BYTES)), |_| {});
-    assert_eq!(offer(&mut having(&first), &large), Err(Refusal::Invalid));
+    assert_eq!(offer(&mut history_with(&first), &large), Err(Refusal::Invalid));
 
-    for mut history in [History::default(), having(&first)] {
+    for mut history in [History::default(), history_with(&first)] {
         assert!(matches!(offer(&mut history, &next(&first, 'X', "ABX")), Err(Refusal::Untrusted { .. })));
     }
     assert!(offer(&mut History::default(), &next(&Chain::default(), 'X', "AX")).is_err());
@@ -116,8 +116,8 @@ fn a_holder_of_the_cluster_key_cannot_change_a_version() {
 #[test]
 fn a_machine_catches_up_beyond_the_start_of_the_chain_and_in_another_cluster() {
     let (first, second) = handover();
-    let mut history = having(&first);
-    assert_eq!(offer(&mut history, &long(second.clone(), 'B', "B")), Ok(()));
+    let mut history = history_with(&first);
+    assert_eq!(offer(&mut history, &grown_to_limit(second.clone(), 'B', "B")), Ok(()));
     assert!(offer(&mut history, &second).is_err());
     assert_eq!(history.extended(&first.links[0], "").links.len(), MAX_LINKS);
 
@@ -186,7 +186,7 @@ fn the_password_is_the_last_way_in_behind_a_closed_port() {
         assert_eq!([by_own(&with, &with), by_own(&without, &without), by_own(&without, &with)], [None; 3]);
 
         // This machine's node.yaml keeps port 22 open. The other machines follow cluster.yaml alone.
-        let history = having(&signed(&Chain::default(), 'A', &file("A", &with), |_| {}));
+        let history = history_with(&signed(&Chain::default(), 'A', &file("A", &with), |_| {}));
         let state = State::booted(&node_yaml("A", "firewall: {allow: [22, 443]}"));
         assert_eq!(Lockout::by_shared(&file("A", &without), &history, &state), lockout);
     }

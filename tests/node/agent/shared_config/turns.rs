@@ -55,7 +55,7 @@ impl Machine {
     }
 
     fn with_pending(settings: &str) -> Machine {
-        let history = super::having(&signed(&Chain::default(), 'A', &file("A", settings), |_| {}));
+        let history = super::history_with(&signed(&Chain::default(), 'A', &file("A", settings), |_| {}));
         let state = State::booted_from(&node_yaml("A", ""), &history);
         let answer = Some(Report { head: history.head().cloned(), rank: Some(Rank::Other), ..Report::default() });
         Machine {

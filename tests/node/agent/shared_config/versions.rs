@@ -48,7 +48,10 @@ pub fn signed(chain: &Chain, letter: char, file: &str, change: impl FnOnce(&mut 
         file: digest_of(file),
     };
     change(&mut statement);
-    Chain { links: chain.links.iter().cloned().chain([sign(statement, letter)]).collect(), file: file.to_owned() }
+
+    let mut links = chain.links.clone();
+    links.push(sign(statement, letter));
+    Chain { links, file: file.to_owned() }
 }
 
 /// The letters of the SSH keys that a file lists.

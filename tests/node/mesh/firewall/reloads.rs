@@ -50,7 +50,10 @@ fn a_neighbour_cannot_slip_through_a_reload() {
         }
     });
 
-    let arrived = std::iter::from_fn(|| receive(|| sink.recv(&mut [0; 8])).ok()).count();
+    let mut arrived = 0;
+    while receive(|| sink.recv(&mut [0; 8])).is_ok() {
+        arrived += 1;
+    }
     assert_eq!(arrived, 0, "datagrams have arrived in {RELOADS} reloads");
     // A datagram slips through only on a host with two free CPUs. The cause, chains that are created again, shows on
     // any host.
@@ -100,6 +103,7 @@ fn during_a_load_a_restart_keeps_the_tables_and_a_stop_removes_them() {
         wait_until("the agent sees no interface", SOON, || running.log().contains("there is no WireGuard link"));
 
         let exist = || [!tables(&node.namespace).is_empty(), node.root.join("run/cluster-os/firewall.json").exists()];
-        assert!(!within(DELIVERY_TIMEOUT, || exist() != [are_kept; 2]), "{reason}: tables and status: {:?}", exist());
+        let was_ever_wrong = within(DELIVERY_TIMEOUT, || exist() != [are_kept; 2]);
+        assert!(!was_ever_wrong, "{reason}: tables and status: {:?}", exist());
     }
 }

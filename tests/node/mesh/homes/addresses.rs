@@ -5,7 +5,7 @@
 use std::fs;
 use std::net::UdpSocket;
 
-use super::{TwoHomes, all_reach_each_other, block, entry, eventually, is_healthy, takes_path};
+use super::{TwoHomes, await_full_mesh, await_healthy, await_path, block, entry, eventually};
 use crate::internet::{Internet, Nat, SERVER, nft, no_nat};
 use crate::namespaces::Node;
 use crate::roaming::try_members;
@@ -29,7 +29,7 @@ fn start(mut node: Node, join: &'static str, advertise: &str) -> RunningNode {
 /// Waits until the gossip of `on` shows `node` at `address`, and with `others` in its tag `alt`, which lists its other
 /// addresses.
 #[track_caller]
-fn announces(on: &RunningNode, node: &RunningNode, address: &str, others: Option<&str>) {
+fn await_announcement(on: &RunningNode, node: &RunningNode, address: &str, others: Option<&str>) {
     eventually(&format!("gossip shows {address} and {others:?}"), &[on, node], || {
         try_members(on).unwrap_or_default().iter().any(|member| {
             member.name == node.node.interface
@@ -41,7 +41,7 @@ fn announces(on: &RunningNode, node: &RunningNode, address: &str, others: Option
 
 /// Waits until a datagram of gossip that matches `rule` arrives at the node.
 #[track_caller]
-fn gets_gossip(node: &RunningNode, rule: &str) {
+fn await_gossip(node: &RunningNode, rule: &str) {
     let host = &node.node.namespace;
     let chain = format!("chain input {{ type filter hook input priority 0; {rule} udp dport 7946 counter; }}");
     nft(host, &format!("table inet count {{ {chain}; }}"));
@@ -86,9 +86,9 @@ fn a_server_replies_from_its_floating_address() {
     let inner = home.start(Node::new(), 10, SERVER);
     let public = start(public, SERVER, "");
 
-    takes_path(&inner, &server, None);
+    await_path(&inner, &server, None);
     assert_eq!(entry(&inner, &server)["endpoint"], format!("{SERVER}:51820"));
-    gets_gossip(&public, &format!("ip saddr {SERVER}"));
+    await_gossip(&public, &format!("ip saddr {SERVER}"));
     assert!(nft(&server.node.namespace, "list table ip wrong").contains("packets 0 "));
 }
 
@@ -113,13 +113,13 @@ fn a_lease_comes_late(has_router: bool) {
     cable("second", [(&node.namespace, "10.9.9.9/24"), (&storage, "10.9.9.1/24")]);
     let first = internet.server(Node::new(), 10);
     let node = start(node, "lan", "");
-    announces(&node, &node, "10.9.9.9", None);
+    await_announcement(&node, &node, "10.9.9.9", None);
     internet.plug(&node.node.namespace, 11);
     if has_router {
         node.node.namespace.run("ip route add default dev wire");
     }
-    announces(&first, &node, "203.0.113.11", Some("10.9.9.9"));
-    all_reach_each_other(&[&first, &node]);
+    await_announcement(&first, &node, "203.0.113.11", Some("10.9.9.9"));
+    await_full_mesh(&[&first, &node]);
 }
 
 #[test]
@@ -133,15 +133,15 @@ fn two_nodes_move_to_their_second_network_when_the_first_fails() {
     let one = internet.server(one, 10);
     let other = internet.server(other, 11);
 
-    announces(&one, &other, "203.0.113.11", Some("10.9.9.2"));
-    takes_path(&one, &other, None);
+    await_announcement(&one, &other, "203.0.113.11", Some("10.9.9.2"));
+    await_path(&one, &other, None);
 
     [&one, &other].into_iter().for_each(|node| block(node, ""));
-    gets_gossip(&one, &format!("ip saddr {}", other.node.address));
-    all_reach_each_other(&[&one, &other]);
+    await_gossip(&one, &format!("ip saddr {}", other.node.address));
+    await_full_mesh(&[&one, &other]);
     eventually("the report", &[&one], || entry(&one, &other)["other_address"] == true);
     assert_ne!(entry(&one, &other)["nat"], true);
-    is_healthy(&[&one, &other]);
+    await_healthy(&[&one, &other]);
 }
 
 #[test]
@@ -171,11 +171,11 @@ fn a_node_with_both_ip_versions_connects_nodes_with_one_and_no_temporary_address
     let four = internet.server(Node::new(), 11);
     let six = start(six, "2001:db8::1", "");
 
-    announces(&both, &six, "2001:db8::2", None);
-    announces(&six, &both, SERVER, Some("2001:db8::1"));
-    all_reach_each_other(&[&both, &four, &six]);
-    takes_path(&four, &six, Some(&both));
-    gets_gossip(&both, &format!("ip saddr {}", six.node.address));
+    await_announcement(&both, &six, "2001:db8::2", None);
+    await_announcement(&six, &both, SERVER, Some("2001:db8::1"));
+    await_full_mesh(&[&both, &four, &six]);
+    await_path(&four, &six, Some(&both));
+    await_gossip(&both, &format!("ip saddr {}", six.node.address));
 }
 
 #[test]
@@ -183,10 +183,10 @@ fn a_node_that_moves_to_the_lan_of_a_peer_gets_a_direct_tunnel() {
     need!(no_nat());
     let cluster = TwoHomes::start([Nat::RandomPorts; 2], 1);
     let [one, other] = &cluster.inner[..] else { unreachable!() };
-    takes_path(one, other, Some(&cluster.server));
+    await_path(one, other, Some(&cluster.server));
     other.node.namespace.run("ip link delete wire");
     cluster.homes[0].plug(&other.node.namespace, 66);
-    takes_path(one, other, None);
+    await_path(one, other, None);
 }
 
 /// The node is back before gossip has declared it failed at its former address, and the gossip of the others reaches it
@@ -196,8 +196,8 @@ fn a_node_behind_nat_that_restarts_at_once_at_another_address_is_listed_there() 
     need!(no_nat());
 
     let TwoHomes { internet: _internet, homes: _homes, server, mut inner } = TwoHomes::start([Nat::KeepsPorts; 2], 1);
-    all_reach_each_other(&[&server, &inner[0], &inner[1]]);
-    gets_gossip(&inner[1], &format!("ip saddr {}", server.node.address));
+    await_full_mesh(&[&server, &inner[0], &inner[1]]);
+    await_gossip(&inner[1], &format!("ip saddr {}", server.node.address));
 
     let node = inner.remove(1).end();
     node.namespace.run("ip -4 address flush dev wire");
@@ -206,7 +206,7 @@ fn a_node_behind_nat_that_restarts_at_once_at_another_address_is_listed_there() 
     let moved = RunningNode::start(node, "");
 
     for other in [&server, &inner[0]] {
-        announces(other, &moved, "192.168.1.77", None);
+        await_announcement(other, &moved, "192.168.1.77", None);
     }
-    all_reach_each_other(&[&server, &inner[0], &moved]);
+    await_full_mesh(&[&server, &inner[0], &moved]);
 }

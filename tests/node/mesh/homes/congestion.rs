@@ -7,7 +7,7 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use super::long::failures;
-use super::{TwoHomes, all_reach_each_other};
+use super::{TwoHomes, await_full_mesh};
 use crate::internet::{Nat, nft};
 use crate::link::{Limits, Link};
 
@@ -27,7 +27,7 @@ fn number(name: &str, default: u16) -> u16 {
 }
 
 /// Waits for one period, and returns the bytes a second that both homes have sent.
-fn rate(uplinks: &[Link<'_>; 2]) -> u64 {
+fn measure_rate(uplinks: &[Link<'_>; 2]) -> u64 {
     let sent = || uplinks.iter().map(|link| link.counters().sent_bytes).sum::<u64>();
     let before = sent();
     sleep(PERIOD);
@@ -74,7 +74,7 @@ fn two_homes_on_slow_uplinks_calm_down() {
 
     // Only the last two of six periods count as rest: the earlier ones have the first rounds of hole punching and of
     // push/pull.
-    let periods = [(); 6].map(|()| rate(&uplinks));
+    let periods = [(); 6].map(|()| measure_rate(&uplinks));
     let at_rest = u64::midpoint(periods[4], periods[5]);
     let mut is_calm = true;
     eprintln!("{} nodes; at rest the homes send {at_rest} bytes a second; rates: {periods:?}", nodes.len());
@@ -86,14 +86,15 @@ fn two_homes_on_slow_uplinks_calm_down() {
         ("too little CPU", starve, PERIODS_AFTER_STARVATION),
     ] {
         disturb(&cluster);
-        let periods = Vec::from_iter((0..count).map(|_| (rate(&uplinks), failures(&nodes))));
+        let periods = Vec::from_iter((0..count).map(|_| (measure_rate(&uplinks), failures(&nodes))));
         let pairs = nodes.iter().flat_map(|from| nodes.iter().map(move |to| (&from.node, &to.node)));
         let all_answer = pairs.filter(|(from, to)| from.key != to.key).all(|(from, to)| from.reaches(to));
 
-        let ratio = periods[count - 1].0 as f64 / at_rest as f64;
+        let (last_rate, _) = periods[count - 1];
+        let ratio = last_rate as f64 / at_rest as f64;
         eprintln!("after {name}: {ratio:.2} times that, all pairs answer: {all_answer}; (rate, failures): {periods:?}");
         is_calm &= all_answer && ratio <= 2.0;
-        all_reach_each_other(&nodes);
+        await_full_mesh(&nodes);
     }
     assert!(is_calm);
 }

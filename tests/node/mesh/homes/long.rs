@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use super::{TwoHomes, all_reach_each_other, block, entry, eventually, is_healthy, takes_path};
+use super::{TwoHomes, await_full_mesh, await_healthy, await_path, block, entry, eventually};
 use crate::internet::{Internet, Nat, nft};
 use crate::namespaces::Node;
 use crate::running_node::{Gossip, RunningNode};
@@ -21,7 +21,7 @@ use crate::running_node::{Gossip, RunningNode};
 #[ignore = "takes a minute"]
 fn reboots_and_an_expulsion_behind_nat() {
     let TwoHomes { internet: _internet, homes: _homes, server, mut inner } = TwoHomes::start([Nat::RandomPorts; 2], 2);
-    all_reach_each_other(&[&server, &inner[0], &inner[1], &inner[2], &inner[3]]);
+    await_full_mesh(&[&server, &inner[0], &inner[1], &inner[2], &inner[3]]);
 
     let reboot = |running: RunningNode| {
         let mut node = running.end();
@@ -30,7 +30,7 @@ fn reboots_and_an_expulsion_behind_nat() {
     };
     let timed = |what: &str, nodes: &[&RunningNode]| {
         let started = Instant::now();
-        all_reach_each_other(nodes);
+        await_full_mesh(nodes);
         eprintln!("{what}: all pairs reach each other after {:?}", started.elapsed());
     };
 
@@ -49,7 +49,7 @@ fn reboots_and_an_expulsion_behind_nat() {
     assert_eq!(code, Some(0), "{out}{err}");
     let nodes = [&server, &first, &inner[0], &inner[1]];
     timed("a node was expelled", &nodes);
-    is_healthy(&nodes);
+    await_healthy(&nodes);
     assert!(!expelled.node.reaches(&first.node));
     eventually("the node knows", &[&expelled], || expelled.cli(&["status"]).1.contains("has expelled this node"));
 }
@@ -63,7 +63,13 @@ fn loss(from: &RunningNode, to: &RunningNode, meanwhile: impl FnOnce()) -> Durat
     sink.set_nonblocking(true).expect("a socket");
     let (stop, stopped) = mpsc::channel::<()>();
     let sender = std::thread::spawn(move || {
-        let drain = || std::iter::from_fn(|| sink.recv(&mut [0]).ok()).map(|_| 1).sum::<u32>();
+        let drain = || {
+            let mut count = 0_u32;
+            while sink.recv(&mut [0]).is_ok() {
+                count += 1;
+            }
+            count
+        };
         let mut sent = 0;
         let mut received = 0;
         while stopped.recv_timeout(INTERVAL) == Err(mpsc::RecvTimeoutError::Timeout) {
@@ -85,7 +91,7 @@ fn loss(from: &RunningNode, to: &RunningNode, meanwhile: impl FnOnce()) -> Durat
 fn a_crashed_relay_loses_at_most_a_second_of_packets() {
     let TwoHomes { internet, homes: _homes, server, inner } = TwoHomes::start([Nat::RandomPorts; 2], 1);
     let [one, other] = &inner[..] else { unreachable!() };
-    takes_path(one, other, Some(&server));
+    await_path(one, other, Some(&server));
     let mut relay = server;
 
     for number in 11..16 {
@@ -94,13 +100,13 @@ fn a_crashed_relay_loses_at_most_a_second_of_packets() {
         let next = RunningNode::start(node, "");
         relay.cli(&["join", &format!("203.0.113.{number}")]);
 
-        all_reach_each_other(&[&next, &relay, one, other]);
+        await_full_mesh(&[&next, &relay, one, other]);
         assert_eq!(loss(one, other, || sleep(Duration::from_secs(5))), Duration::ZERO);
         assert_eq!(entry(one, other)["via"], relay.node.interface.as_str());
 
         let lost = loss(one, other, || {
             drop(relay.end());
-            takes_path(one, other, Some(&next));
+            await_path(one, other, Some(&next));
         });
         eprintln!("packets were lost for {lost:?}");
         assert!(lost <= Duration::from_secs(1));
@@ -115,19 +121,19 @@ fn without_nat_a_blocked_tunnel_is_forwarded_and_closed_ports_are_named() {
     let internet = Internet::new();
     let [first, one, other] = [10, 11, 12].map(|number| internet.server(Node::new(), number));
     let nodes = [&first, &one, &other];
-    all_reach_each_other(&nodes);
+    await_full_mesh(&nodes);
     block(&other, "ip saddr 203.0.113.11 udp dport 51820");
-    takes_path(&one, &other, Some(&first));
-    is_healthy(&nodes);
+    await_path(&one, &other, Some(&first));
+    await_healthy(&nodes);
     nft(&other.node.namespace, "delete table ip provider");
-    takes_path(&one, &other, None);
+    await_path(&one, &other, None);
 
     block(&other, "udp dport 51820");
     eventually("the closed UDP port", &nodes, || {
         one.cli(&["status", "--check"]).1.contains("is UDP open to 203.0.113.12:51820")
     });
     nft(&other.node.namespace, "delete table ip provider");
-    is_healthy(&nodes);
+    await_healthy(&nodes);
 
     block(&other, "tcp dport 7946");
     let is_named = || nodes.iter().any(|node| node.cli(&["status"]).1.contains("no connection at 203.0.113.12:7946"));
@@ -144,7 +150,7 @@ fn without_nat_a_blocked_tunnel_is_forwarded_and_closed_ports_are_named() {
 fn no_node_fails_when_the_server_closes_its_wireguard_port() {
     let cluster = TwoHomes::start([Nat::RandomPorts; 2], 2);
     let nodes = cluster.nodes();
-    all_reach_each_other(&nodes);
+    await_full_mesh(&nodes);
 
     // Each node pings the server meanwhile.
     sleep(Duration::from_secs(10));
@@ -159,8 +165,8 @@ fn no_node_fails_when_the_server_closes_its_wireguard_port() {
     assert!(cluster.inner.iter().all(|node| shows(node, "is UDP open to 203.0.113.10:51820")));
 
     nft(&cluster.server.node.namespace, "delete table ip provider");
-    all_reach_each_other(&nodes);
-    is_healthy(&nodes);
+    await_full_mesh(&nodes);
+    await_healthy(&nodes);
 }
 
 /// How often gossip on these nodes has declared a member failed.
@@ -179,12 +185,12 @@ fn released_nodes_keep_their_direct_tunnels() {
     let released = cluster.internet.server(node, 11);
     let nodes = [cluster.nodes(), vec![&released]].concat();
 
-    all_reach_each_other(&nodes);
-    takes_path(&cluster.inner[0], &cluster.inner[1], Some(&cluster.server));
+    await_full_mesh(&nodes);
+    await_path(&cluster.inner[0], &cluster.inner[1], Some(&cluster.server));
 
     sleep(Duration::from_secs(40));
     for node in cluster.nodes() {
-        takes_path(node, &released, None);
+        await_path(node, &released, None);
     }
 }
 
@@ -200,7 +206,7 @@ fn at_rest_no_node_fails_and_little_is_sent() {
     let number = |name: &str, default: u8| std::env::var(name).map_or(default, |text| text.parse().expect("a number"));
     let cluster = TwoHomes::start_in_turn([Nat::KeepsPorts, Nat::RandomPorts], number("REST_NODES", 2));
     let nodes = cluster.nodes();
-    all_reach_each_other(&nodes);
+    await_full_mesh(&nodes);
 
     let sent = |node: &&RunningNode| -> u64 {
         let text = node.node.namespace.enter(|| fs::read_to_string("/proc/thread-self/net/dev")).expect("counters");
@@ -224,7 +230,7 @@ fn at_rest_no_node_fails_and_little_is_sent() {
 
     assert!(means.iter().sum::<u64>() <= MAX_BYTES_PER_SECOND * means.len() as u64, "{means:?}");
     assert_eq!(failures(&nodes), failed_at_start, "gossip has lost a node");
-    is_healthy(&nodes);
+    await_healthy(&nodes);
 }
 
 /// Prints the throughput of TCP on a direct and on a forwarded path. It needs `iperf3`, and `--release` or `LAB_BIN`.
@@ -235,7 +241,7 @@ fn at_rest_no_node_fails_and_little_is_sent() {
 fn a_forwarded_path_carries_two_fifths_of_a_direct_one() {
     let cluster = TwoHomes::start([Nat::RandomPorts; 2], 1);
     let [one, other] = &cluster.inner[..] else { unreachable!() };
-    takes_path(one, other, Some(&cluster.server));
+    await_path(one, other, Some(&cluster.server));
 
     let megabits = |to: &RunningNode| {
         let iperf = |node: &RunningNode, arguments: &[&str]| {

@@ -55,7 +55,11 @@ pub fn activate(root: &Path) -> Option<String> {
         lock.save(&state).expect("the state");
     }
     let keys = kit::read(root.join(AUTHORIZED_KEYS)).expect("the keys");
-    state.deadline().is_none().then(|| keys.lines().filter_map(|line| line.chars().last()).collect())
+    let is_on_trial = state.deadline().is_some();
+    if is_on_trial {
+        return None;
+    }
+    Some(keys.lines().filter_map(|line| line.chars().last()).collect())
 }
 
 /// Runs a command that begins the trial of a cluster.yaml, and confirms the trial. Returns the command's output.

@@ -58,7 +58,9 @@ impl Power {
     /// Switches the machine off, and ends the thread.
     pub fn end(&mut self) {
         drop(self.requests.send(Request::End));
-        drop(self.thread.take().map(JoinHandle::join));
+        if let Some(thread) = self.thread.take() {
+            drop(thread.join());
+        }
     }
 
     /// The pid of PID 1 on the host.

@@ -40,6 +40,10 @@ fn listen(namespace: &Namespace, port: u16, answer: impl Fn(String, String) -> (
     port
 }
 
+fn request_path(head: &str) -> &str {
+    head.split(' ').nth(1).unwrap_or_default()
+}
+
 /// Serves `directory` as the channel `http://me:secret@HOST:8080/c`, without ranges, and only with the password.
 pub fn serve(namespace: &Namespace, directory: PathBuf) {
     listen(namespace, 8080, move |head, _| {
@@ -47,9 +51,11 @@ pub fn serve(namespace: &Namespace, directory: PathBuf) {
             return (404, Vec::new());
         }
 
-        let name = head.split(' ').nth(1).and_then(|path| path.strip_prefix("/c/"));
-        let body = name.and_then(|name| fs::read(directory.join(name)).ok());
-        body.map_or((404, Vec::new()), |body| (200, body))
+        let Some(name) = request_path(&head).strip_prefix("/c/") else { return (404, Vec::new()) };
+        match fs::read(directory.join(name)) {
+            Ok(body) => (200, body),
+            Err(_) => (404, Vec::new()),
+        }
     });
 }
 
@@ -66,7 +72,8 @@ impl Receiver {
         let requests = Arc::new(Mutex::new(Vec::new()));
         let recorded = requests.clone();
         let port = listen(namespace, 0, move |head, body| {
-            let status = head.split(' ').nth(1).and_then(|path| path.rsplit('/').next()?.parse().ok()).unwrap_or(200);
+            let last_segment = request_path(&head).rsplit('/').next().unwrap_or_default();
+            let status = last_segment.parse().unwrap_or(200);
             let answer = if head.contains("/unknown ") { "OK (not found)" } else { "OK" };
             recorded.lock().expect("the requests").push((head, body));
             (status, answer.into())
@@ -91,7 +98,7 @@ impl Receiver {
 
     /// Waits for the first post that contains `text`.
     #[track_caller]
-    pub fn awaits(&self, text: &str) -> String {
+    pub fn await_post(&self, text: &str) -> String {
         assert!(within(ALERT_TIMEOUT, || !self.posts(text).is_empty()), "no {text:?} in {:?}", self.posts("sent by"));
         self.posts(text).remove(0)
     }

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::{API, k3s_agent};
 use crate::machine::release::{list, publish, sign};
 use crate::machine::site::Site;
-use crate::machine::{Machine, connected, eventually, no_machines};
+use crate::machine::{Machine, await_connected, eventually, no_machines};
 use kit::need;
 use kit::{EVENTUALLY, within};
 
@@ -78,7 +78,7 @@ fn a_channel_upgrades_all_machines_but_only_with_a_signed_release_whose_pods_run
         let plan = k3s_agent(&site, number).settings(&site.channel("0s"));
         plan.units(TRIAL_UNIT).units(K3S_UNIT).at_boot(CONTAINERD).start()
     });
-    connected(&machines);
+    await_connected(&machines);
     let versions = |machines: &[Machine]| machines.iter().map(Machine::version).collect::<Vec<_>>();
     let says = |text: &'static str| move |machines: &[Machine]| machines[0].status().contains(text);
 
@@ -148,7 +148,7 @@ fn a_full_node_starts_no_probe_and_its_soak_watches_its_workloads() {
     let channel = site.channel("0s").replace("soak: 0s", "soak: 60s");
     let machines = [k3s_agent(&site, 1).settings(&channel).units(K3S_UNIT).at_boot(CONTAINERD).start()];
     let machine = &machines[0];
-    machine.settles_on("1");
+    machine.await_settled_on("1");
 
     publish(&site.shared, "2", ":");
     sign(&site.shared);

@@ -4,13 +4,13 @@ use std::fs;
 
 use crate::logins::image_of_0_2_0;
 use crate::machine::site::Site;
-use crate::machine::{Machine, Outcome, connected, eventually, no_machines, succeeded};
+use crate::machine::{Machine, Outcome, await_connected, eventually, no_machines, succeeded};
 use crate::released::no_releases;
 use kit::need;
 
 /// Makes the machine read its channel. The command is repeated while the agent runs the same one.
 #[track_caller]
-fn read(machine: &Machine) -> Outcome {
+fn read_channel(machine: &Machine) -> Outcome {
     let mut outcome = Outcome::default();
     eventually("the channel is read", || {
         outcome = machine.shell("node-agent upgrade --channel");
@@ -20,7 +20,7 @@ fn read(machine: &Machine) -> Outcome {
 }
 
 fn assert_refuses(machine: &Machine, cause: &str) {
-    let (code, _, error) = read(machine);
+    let (code, _, error) = read_channel(machine);
     assert_eq!(code, Some(1), "{cause}: {code:?} {error}");
     assert!(error.contains(cause), "{cause}: {code:?} {error}");
 }
@@ -28,7 +28,7 @@ fn assert_refuses(machine: &Machine, cause: &str) {
 #[track_caller]
 fn start(site: &Site, wait: &str) -> Machine {
     let machine = site.plan(1).settings(&site.channel(wait)).start();
-    machine.settles_on("1");
+    machine.await_settled_on("1");
     machine
 }
 
@@ -46,7 +46,7 @@ fn each_reading_of_a_channel_checks_its_index_its_file_and_the_signer() {
     assert_refuses(&machine, "channel.txt lists no file for");
 
     site.release("a", "2", ":");
-    succeeded("a signed release", read(&machine));
+    succeeded("a signed release", read_channel(&machine));
     fs::remove_file(file("new.upgrade")).expect("a release");
     assert_refuses(&machine, "404");
 
@@ -58,7 +58,7 @@ fn each_reading_of_a_channel_checks_its_index_its_file_and_the_signer() {
     fs::remove_file(file("new.upgrade.sig")).expect("a signature");
     assert_refuses(&machine, "new.upgrade.sig: unable to download it");
     site.release("b", "2", ":");
-    succeeded("a new signature", read(&machine));
+    succeeded("a new signature", read_channel(&machine));
 }
 
 #[test]
@@ -72,7 +72,7 @@ fn a_replaced_release_frees_its_space_and_frequent_replacements_are_reported() {
     for version in ["2", "3", "4", "5"] {
         assert!(!machine.status().contains("are replaced"), "{}", machine.status());
         site.release("a", version, &"#".repeat(2 << 20));
-        succeeded("the next release", read(&machine));
+        succeeded("the next release", read_channel(&machine));
     }
     assert!(machine.status().contains("releases are replaced before the machines have them"), "{}", machine.status());
 }
@@ -83,19 +83,19 @@ fn a_barred_release_stays_in_the_status_with_a_command_that_installs_it() {
     let site = Site::new();
     let machines = [1, 2].map(|number| site.plan(number).settings(&site.channel("3d")).start());
     let first = &machines[0];
-    connected(&machines);
+    await_connected(&machines);
     site.release("a", "2", ":");
-    assert!(succeeded("the release", read(first)).ends_with("UTC, for n1, n2\n"));
+    assert!(succeeded("the release", read_channel(first)).ends_with("UTC, for n1, n2\n"));
 
     first.run("cat /shared/new.upgrade /shared/new.upgrade.sig >/tmp/signed && node-agent upgrade /tmp/signed");
     first.run("node-agent rollback");
-    let line = succeeded("the barred release", read(first));
+    let line = succeeded("the barred release", read_channel(first));
     let (_, command) = line.split_once("2 is blocked, because a machine has left it; to insist: ").expect(&line);
     assert!(first.status().contains(&line), "{}", first.status());
 
     // The signature is in a file beside the release.
     let _command = first.spawn(&format!("exec {command}"));
-    machines.iter().for_each(|machine| machine.settles_on("2"));
+    machines.iter().for_each(|machine| machine.await_settled_on("2"));
     assert_eq!(machines.each_ref().map(Machine::boots), [["1", "2"]; 2]);
 }
 
@@ -106,7 +106,7 @@ fn a_single_upgraded_machine_soaks_and_upgrading_the_rest_early_gives_a_warning(
     let channel = site.channel("3d").replace("soak: 0s", "soak: 1h").replace("* * * * *", "0 0 29 2 *");
     let machines = [1, 2].map(|number| site.plan(number).settings(&channel).start());
     let [first, second] = &machines;
-    connected(&machines);
+    await_connected(&machines);
     site.release("a", "2", ":");
 
     let (code, _, error) = first.shell("node-agent upgrade --channel --now --only n3");
@@ -118,7 +118,7 @@ fn a_single_upgraded_machine_soaks_and_upgrading_the_rest_early_gives_a_warning(
     eventually("the soak", || second.status().contains("this image soaks"));
 
     let _command = first.spawn("exec node-agent upgrade --channel --now");
-    first.settles_on("2");
+    first.await_settled_on("2");
     assert!(first.console().contains("no machine has soaked 2"), "{}", first.console());
 }
 
@@ -131,7 +131,7 @@ fn a_machine_is_not_upgraded_in_the_window_of_another() {
     let closed = open.replace("* * * * *", "0 0 29 2 *");
     let machines = [site.plan(1).settings(&open).start(), site.plan(2).settings(&closed).start()];
     let first = &machines[0];
-    connected(&machines);
+    await_connected(&machines);
 
     site.release("a", "2", ":");
     eventually("the first machine", || {
@@ -152,9 +152,9 @@ fn a_release_that_is_replaced_after_the_last_hourly_reading_is_not_installed() {
     let machine = start(&site, "20s");
 
     site.release("a", "2", ": faulty");
-    succeeded("the faulty release", read(&machine));
+    succeeded("the faulty release", read_channel(&machine));
     site.release("a", "3", ": fixed");
-    machine.settles_on("3");
+    machine.await_settled_on("3");
     assert_eq!(machine.boots(), ["1", "3"]);
 }
 
@@ -182,10 +182,10 @@ fn the_owners_command_reads_the_channel_while_a_survey_is_due_and_on_any_machine
     need!(no_machines());
     let site = Site::new();
     let machines = [1, 2, 3].map(|number| site.plan(number).settings(&site.channel("0s")).start());
-    connected(&machines);
+    await_connected(&machines);
     site.release("a", "1", ":");
     for machine in &machines {
-        succeeded("the running release", read(machine));
+        succeeded("the running release", read_channel(machine));
     }
 
     fs::remove_file(site.shared.join("channel.txt")).expect("an index");
@@ -205,7 +205,7 @@ fn an_older_machine_that_cannot_verify_a_release_is_named_before_its_wait() {
     keeper.login = site.laptop.login(&["a", "nist"]);
     older.image = image_of_0_2_0();
     let machines = [keeper.start(), older.start()];
-    connected(&machines);
+    await_connected(&machines);
 
     site.release("nist", "2", ":");
     let cause = "the image of n2 verifies only keys of the type ed25519";
@@ -213,5 +213,5 @@ fn an_older_machine_that_cannot_verify_a_release_is_named_before_its_wait() {
     assert!(machines[0].status().contains(cause), "{}", machines[0].status());
 
     site.release("a", "2", ":");
-    succeeded("the same file with another signature", read(&machines[0]));
+    succeeded("the same file with another signature", read_channel(&machines[0]));
 }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use clusteros_init::upkeep::upgrade::harm::GIVE_UP;
 
 use crate::machine::site::Site;
-use crate::machine::{Machine, connected, eventually, no_machines};
+use crate::machine::{Machine, await_connected, eventually, no_machines};
 use kit::need;
 
 const SOAK: Duration = Duration::from_secs(90);
@@ -18,7 +18,7 @@ const SOAK: Duration = Duration::from_secs(90);
 fn start<const N: usize>(site: &Site, numbers: [u8; N]) -> [Machine; N] {
     let channel = site.channel("0s").replace("soak: 0s", &format!("soak: {}s", SOAK.as_secs()));
     let machines = numbers.map(|number| site.plan(number).settings(&site.alerts()).settings(&channel).start());
-    connected(&machines);
+    await_connected(&machines);
     machines
 }
 
@@ -46,14 +46,14 @@ fn a_release_that_loses_gossip_late_is_rolled_back_and_a_good_one_spreads_after_
 
     let victim = begin_soak(&site, &machines, "2");
     victim.shell("rm /usr/bin/gossipd /usr/bin/node-agent; killall -KILL gossipd node-agent");
-    site.receiver.awaits("rolled back from 2 to 1 during its soak");
+    site.receiver.await_post("rolled back from 2 to 1 during its soak");
     assert_eq!(victim.boots(), ["1", "2", "1"]);
 
     begin_soak(&site, &machines, "3");
     let began = Instant::now();
     eventually("the second machine", || machines.iter().all(|machine| machine.version() == "3"));
     assert!(began.elapsed() > SOAK * 3 / 4, "{:?}", began.elapsed());
-    site.receiver.awaits("the upgrade to 3 is done: 2 of 2");
+    site.receiver.await_post("the upgrade to 3 is done: 2 of 2");
     assert_eq!(machines.iter().flat_map(Machine::boots).filter(|version| version == "2").count(), 1);
 }
 
@@ -69,13 +69,13 @@ fn an_outage_during_the_soak_bars_no_release_and_the_owner_need_not_wait_for_the
     fs::write(site.shared.join("nas-is-off"), "").expect("a mark");
     eventually("the rollback", || machine.version() == "1");
     fs::remove_file(site.shared.join("nas-is-off")).expect("a mark");
-    let post = site.receiver.awaits("rolled back from 2 to 1 during its soak");
+    let post = site.receiver.await_post("rolled back from 2 to 1 during its soak");
     assert!(post.contains("tries once more after a day"), "{post}");
-    machine.settles_on("1");
+    machine.await_settled_on("1");
     assert!(!machine.run("cat /var/lib/cluster-os/upgrade-ledger.json").contains(r#""barred":["2"]"#));
 
     let _command = machine.spawn("exec node-agent upgrade --channel --now");
-    machine.settles_on("2");
+    machine.await_settled_on("2");
     assert_eq!(machine.boots(), ["1", "2", "1", "2"]);
 }
 
@@ -87,12 +87,12 @@ fn a_machine_that_keeps_crashing_in_the_soak_rolls_back() {
     let machine = begin_soak(&site, &machines, "2");
 
     for boots in [3, 4] {
-        machine.settles_on("2");
+        machine.await_settled_on("2");
         machine.power_off();
         machine.power_on();
         eventually("the next boot", || machine.boots().len() >= boots);
     }
-    site.receiver.awaits("during its soak: the machine crashed or lost power 2 times");
+    site.receiver.await_post("during its soak: the machine crashed or lost power 2 times");
     assert_eq!(machine.boots(), ["1", "2", "2", "2", "1"]);
     assert!(machine.status().contains("lost power 2 times; the cause may be another"), "{}", machine.status());
 }
@@ -107,7 +107,7 @@ fn a_held_release_is_barred_when_the_owner_installs_another() {
     site.release("a", "3", ":");
     machine.run("cat /shared/new.upgrade /shared/new.upgrade.sig >/var/signed");
     site.release("a", "2", "exit 1");
-    site.receiver.awaits("rolled back from 2 to 1");
+    site.receiver.await_post("rolled back from 2 to 1");
     assert!(!is_barred());
 
     machine.run("node-agent upgrade /var/signed");
@@ -153,7 +153,7 @@ fn assert_bars_spoiling_release(command: &str) {
     let machine = begin_soak(&site, &machines, "2");
 
     machine.run("touch /var/spoilt");
-    let post = site.receiver.awaits("what worked before 2 still fails");
+    let post = site.receiver.await_post("what worked before 2 still fails");
     assert!(post.contains(GIVE_UP), "{post}");
 
     machine.run(command);
