@@ -243,8 +243,8 @@ pub fn reload_table() -> Result<(), Error> {
     run(initctl(INITCTL, &["reload", "--pid=1"]).stdout(Stdio::inherit()).stderr(Stdio::inherit()))
 }
 
-/// In the `stop` command of a unit: whether the whole machine shuts down.
-pub fn is_shutdown() -> bool {
+/// Whether this process is the `stop` command of a unit, and the whole machine shuts down.
+pub fn is_stop_command_of_shutdown() -> bool {
     std::env::var_os("CLUSTEROS_STOP").is_some_and(|cause| cause == "shutdown")
 }
 

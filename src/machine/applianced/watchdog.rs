@@ -91,7 +91,7 @@ fn outlast_units(mut device: File) -> io::Result<()> {
 
 /// The unit's `stop` command. It tells the feeder to switch the watchdog off, unless the machine shuts down.
 pub fn stop() -> Result<(), Failure> {
-    if supervisor::is_shutdown() {
+    if supervisor::is_stop_command_of_shutdown() {
         return Ok(());
     }
     fs::write(DISARM_FILE, "").map_err(|error| {

@@ -163,8 +163,13 @@ fn discard_orphan(paths: &Paths) {
     let Some(record) = soak_state::FILE.intact(paths) else { return };
     let has_ended = |pid: u32| !Path::new(&format!("/proc/{pid}")).exists();
     let is_orphan = record.soak.version.to_string() == pending && record.installer.is_some_and(has_ended);
+    if !is_orphan {
+        return;
+    }
 
-    if is_orphan && !supervisor::is_shutdown() {
+    // A shutdown can end the installer before the status file shows that shutdown.
+    let is_shutting_down = supervisor::fresh_status().is_some_and(|status| status.goal.is_some());
+    if !is_shutting_down {
         info!("removing {pending}, because its rollout was interrupted");
         discard(paths, &pending);
     }

@@ -154,7 +154,7 @@ pub fn stop() -> Result<(), Failure> {
         let mut screen = Screen(terminal);
         screen.write(RESET);
         screen.set_line_mode(true).unwrap_or_default();
-        if supervisor::is_shutdown() {
+        if supervisor::is_stop_command_of_shutdown() {
             screen.write(&(shutdown_page(&facts::host_name(), screen.size()).drawn() + "\r\n"));
         }
     }

@@ -181,7 +181,7 @@ fn expected_checks(paths: &Paths, version: &Version) -> BTreeSet<Check> {
 fn is_changing(paths: &Paths) -> bool {
     config_state::peek(paths).is_ok_and(|state| state.deadline().is_some())
         || lease::reasons(paths).iter().any(|reason| *reason != Reason::Image)
-        || supervisor::is_shutdown()
+        || supervisor::is_shutting_down()
 }
 
 /// Whether the owner has taken this machine out of the mesh. The soak then neither fails nor advances.

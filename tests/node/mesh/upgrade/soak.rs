@@ -80,6 +80,35 @@ fn an_outage_during_the_soak_bars_no_release_and_the_owner_need_not_wait_for_the
 }
 
 #[test]
+fn a_slow_shutdown_keeps_the_release_for_which_it_reboots() {
+    need!(no_machines());
+    let site = Site::new();
+    // While this unit stops, the owner's command ends, as with its login. The agent still runs, and looks for an
+    // abandoned image once a minute and whenever its ledger is written.
+    let database = "[unit.db]
+        exec = ['sleep', '9999']
+        needs = ['node-agent']
+        stop = ['sh', '-ec', '''
+            kill -KILL $(cat /run/command.pid)
+            cd /var/lib/cluster-os
+            for second in $(seq 15); do
+                cp -p upgrade-ledger.json copy
+                mv copy upgrade-ledger.json
+                sleep 1
+            done''']
+        stop-timeout = '30s'";
+    let machine = site.plan(1).settings(&site.channel("0s")).units(database).start();
+    machine.await_settled_on("1");
+    eventually("the database is up", || machine.shell("initctl status db").0 == Some(0));
+
+    site.release("a", "2", ":");
+    machine.shell("node-agent upgrade --channel & echo $! >/run/command.pid; wait");
+    eventually("the reboot", || machine.boots().len() > 1);
+
+    assert_eq!(machine.boots(), ["1", "2"], "{}", machine.console());
+}
+
+#[test]
 fn a_machine_that_keeps_crashing_in_the_soak_rolls_back() {
     need!(no_machines());
     let site = Site::new();
