@@ -21,18 +21,23 @@ pub struct CgroupBase {
 
 /// Why this host cannot run tests of cgroups; `None` if it can.
 pub fn no_cgroup2() -> Option<String> {
-    kit::no_namespaces().map(str::to_owned).or_else(|| cgroup_base().err())
+    match kit::no_namespaces() {
+        Some(reason) => Some(reason.to_owned()),
+        None => cgroup_base().err(),
+    }
 }
 
 /// Why this host cannot test limits; `None` if it can.
 pub fn no_controllers() -> Option<String> {
-    no_cgroup2().or_else(|| {
-        let base = cgroup_base().ok()?.base;
-        let here = read(&base, "cgroup.subtree_control");
-        let missing =
-            ["memory", "pids", "cpu"].into_iter().find(|name| !here.split_whitespace().any(|one| one == *name));
-        missing.map(|name| format!("the cgroup tree of version 2 has no controller {name} here"))
-    })
+    if let Some(reason) = no_cgroup2() {
+        return Some(reason);
+    }
+
+    let base = cgroup_base().ok()?.base;
+    let enabled = read(&base, "cgroup.subtree_control");
+    let is_enabled = |name: &str| enabled.split_whitespace().any(|word| word == name);
+    let missing = ["memory", "pids", "cpu"].into_iter().find(|name| !is_enabled(name))?;
+    Some(format!("the cgroup tree of version 2 has no controller {missing} here"))
 }
 
 /// The parent cgroup for all tests. The result is cached.
@@ -183,14 +188,14 @@ pub fn ask(node: &Node, unit: u16, wish: Operation) {
 
 /// Waits until `unit` is up with another main process than `before`, and returns its pid.
 pub fn wait_restarted(node: &Node, unit: &str, before: i32) -> i32 {
-    let mut now = None;
+    let mut pid = None;
     wait_until(&format!("{unit} is up anew"), SOON, || {
         // Reads the status only once: a second read could show the next process, which is not up yet.
         let line = node.unit(unit);
         // The first `state` in the line is the current state. The later ones belong to the history.
         let is_up = line.split("\"state\":").nth(1).is_some_and(|rest| rest.starts_with("\"up\""));
-        now = node.pid_in(&line).filter(|pid| *pid != before && is_up);
-        now.is_some()
+        pid = node.pid_in(&line);
+        is_up && pid.is_some_and(|pid| pid != before)
     });
-    now.expect("up")
+    pid.expect("up")
 }

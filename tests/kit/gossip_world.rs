@@ -66,11 +66,17 @@ pub struct Host {
 
 impl Host {
     /// Passes the two crash points around a write. Returns whether the file was replaced.
-    pub fn writes(&mut self) -> bool {
-        let is_written = !self.disk_full && self.crash_in != Some(0);
-        self.has_crashed |= self.crash_in.is_some_and(|points| points < 2);
-        self.crash_in = self.crash_in.and_then(|points| points.checked_sub(2));
-        is_written
+    pub fn try_write(&mut self) -> bool {
+        let crashes_before = self.crash_in == Some(0);
+        let crashes_after = self.crash_in == Some(1);
+        if crashes_before || crashes_after {
+            self.has_crashed = true;
+            self.crash_in = None;
+        } else if let Some(points) = &mut self.crash_in {
+            *points -= 2;
+        }
+
+        !self.disk_full && !crashes_before
     }
 }
 
@@ -208,7 +214,7 @@ impl World {
     }
 
     /// Moves a host to a side of the partition, and breaks its connections to the other sides.
-    pub fn side(&mut self, at: usize, side: usize) {
+    pub fn move_to_side(&mut self, at: usize, side: usize) {
         self.hosts[at].side = side;
         let is_cut_off = |other: &End| self.hosts[other.0].side != side;
         let crossing: Vec<_> = self.hosts[at]
@@ -269,7 +275,10 @@ impl World {
                     node.handle(self.now, Event::Networks(&networks), &mut host.rng);
                 }
                 Some(Action::Resolve { lookup, host, port }) => {
-                    let ip = self.dns.get(&host).map_or_else(|| host.parse(), |at| Ok(address(*at).ip()));
+                    let ip = match self.dns.get(&host) {
+                        Some(target) => Ok(address(*target).ip()),
+                        None => host.parse(),
+                    };
                     let found = ip.map(|ip| vec![SocketAddr::new(ip, port)]);
                     let found = found.map_err(|_| format!("lookup {host}: no such host"));
                     self.send(Delivery::Found { node: at, lookup, found });
@@ -285,7 +294,7 @@ impl World {
                     let mut ring = Keyring::new(keys.next().expect("a primary key")).expect("a ring");
                     keys.for_each(|key| assert_eq!(ring.install(key), Ok(true)));
 
-                    let is_written = host.writes();
+                    let is_written = host.try_write();
                     if is_written {
                         host.keyring = Some(ring);
                         host.news = true;
@@ -324,7 +333,9 @@ impl World {
             self.ticks.remove(&(before, at));
         }
         host.due = due;
-        self.ticks.extend(due.map(|due| (due, at)));
+        if let Some(due) = due {
+            self.ticks.insert((due, at));
+        }
     }
 
     /// Sends the bytes that a node has written to its connections, and closes the finished ones.
@@ -380,7 +391,15 @@ impl World {
     /// Whether the NAT router of the home network drops what `from` sends to `to`.
     pub fn nat_drops(&self, from: SocketAddr, to: SocketAddr) -> bool {
         let [from, to] = [from, to].map(|address| self.hosts.get(host_of(address)?));
-        from.zip(to).is_some_and(|(from, to)| to.is_at_home && !from.is_at_home && !from.has_tunnel_home)
+        let (Some(from), Some(to)) = (from, to) else { return false };
+        to.is_at_home && !from.is_at_home && !from.has_tunnel_home
+    }
+
+    /// Lets the node at `to` accept a connection of the host `from`. Returns its end of the connection.
+    fn accept(&mut self, from: usize, to: SocketAddr) -> Option<End> {
+        let at = self.running_node_at(to, self.hosts[from].side)?;
+        let conn_id = self.hosts[at].node.as_mut()?.accept(self.now, address(from))?;
+        Some((at, conn_id))
     }
 
     /// Delivers an event that has arrived.
@@ -410,10 +429,7 @@ impl World {
                 }
             }
             Delivery::Connect { from, to } => {
-                let accepted_end = self.running_node_at(to, self.hosts[from.0].side).and_then(|at| {
-                    let conn_id = self.hosts[at].node.as_mut()?.accept(self.now, address(from.0))?;
-                    Some((at, conn_id))
-                });
+                let accepted_end = self.accept(from.0, to);
 
                 match accepted_end {
                     Some(end) => {

@@ -70,7 +70,10 @@ pub fn directory(name: &str) -> PathBuf {
 
 /// The path of one of our programs: in `LAB_BIN` if that is set, else beside the debug build of PID 1.
 pub fn program(name: &str) -> PathBuf {
-    std::env::var_os("LAB_BIN").map_or_else(|| Path::new(INIT).with_file_name(name), |it| Path::new(&it).join(name))
+    match std::env::var_os("LAB_BIN") {
+        Some(directory) => Path::new(&directory).join(name),
+        None => Path::new(INIT).with_file_name(name),
+    }
 }
 
 /// Copies a program with `cp`. If this process wrote the copy, a child of another test could inherit the open
@@ -93,7 +96,9 @@ pub fn write_program(path: impl AsRef<Path>, contents: impl AsRef<[u8]>) {
 
 /// The number of seconds that follows `before` in `text`, as in `after 2.1 s`.
 pub fn seconds_after(text: &str, before: &str) -> Option<f64> {
-    text.split_once(before)?.1.split_once(" s")?.0.parse().ok()
+    let (_, rest) = text.split_once(before)?;
+    let (seconds, _) = rest.split_once(" s")?;
+    seconds.parse().ok()
 }
 
 /// The program under test, as cargo has built it. `RELEASED=FILE` makes nodes run another one.
@@ -282,7 +287,10 @@ impl Node {
 
     /// The pid of the program; 0 if it does not run yet.
     fn program_pid(&self) -> i32 {
-        self.first().filter(|pid| exe(*pid).is_some_and(|exe| exe == self.program)).unwrap_or(0)
+        match self.first() {
+            Some(pid) if exe(pid).as_ref() == Some(&self.program) => pid,
+            _ => 0,
+        }
     }
 
     /// The exit status of the node, as in a shell; `None` if it still runs.
@@ -291,7 +299,11 @@ impl Node {
         if self.ended.is_none() {
             self.ended = self.outer.try_wait().expect("unshare");
         }
-        self.ended.map(|ended| ended.code().unwrap_or_else(|| 128 + ended.signal().unwrap_or(0)))
+        let status = self.ended?;
+        match status.code() {
+            Some(code) => Some(code),
+            None => Some(128 + status.signal().unwrap_or(0)),
+        }
     }
 
     /// Waits until the node has ended, and returns its exit status.

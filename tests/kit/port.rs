@@ -29,7 +29,12 @@ pub fn address() -> String {
 /// copy of the trial socket until its exec, and the agent could not bind the port.
 fn used_ports() -> BTreeSet<u16> {
     let read = |table| std::fs::read_to_string(format!("/proc/thread-self/net/{table}")).unwrap_or_default();
-    // The second column is `ADDRESS:PORT`, in hexadecimal.
-    let port = |line: &str| u16::from_str_radix(line.split_whitespace().nth(1)?.split_once(':')?.1, 16).ok();
-    ["tcp", "tcp6", "udp", "udp6"].map(read).concat().lines().filter_map(port).collect()
+    let tables = ["tcp", "tcp6", "udp", "udp6"].map(read).concat();
+    tables.lines().filter_map(local_port).collect()
+}
+
+/// The port in a row of such a table. Its second column is `ADDRESS:PORT`, in hexadecimal.
+fn local_port(row: &str) -> Option<u16> {
+    let (_, port) = row.split_whitespace().nth(1)?.split_once(':')?;
+    u16::from_str_radix(port, 16).ok()
 }

@@ -50,7 +50,9 @@ pub fn wait_until(what: &str, limit: Duration, mut holds: impl FnMut() -> bool) 
         );
     }
     if !has_ended {
-        HAS_TIMED_OUT.fetch_or(limit >= EVENTUALLY, Ordering::Relaxed);
+        if limit >= EVENTUALLY {
+            HAS_TIMED_OUT.store(true, Ordering::Relaxed);
+        }
         panic!("not within {limit:?}: {what}\n{}", SEEN.take().concat());
     }
 }
@@ -88,8 +90,13 @@ pub fn seen(source: impl Display, text: String) -> String {
 /// Reads a file, and keeps it as [`seen`] does.
 pub fn read(path: impl AsRef<Path>) -> io::Result<String> {
     let path = path.as_ref();
-    let text = fs::read_to_string(path).inspect_err(|error| drop(seen(path.display(), error.to_string())))?;
-    Ok(seen(path.display(), text))
+    match fs::read_to_string(path) {
+        Ok(text) => Ok(seen(path.display(), text)),
+        Err(error) => {
+            seen(path.display(), error.to_string());
+            Err(error)
+        }
+    }
 }
 
 /// [`seen`] for the result of a command.

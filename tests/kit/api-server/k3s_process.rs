@@ -127,7 +127,10 @@ fn named_file_exists(variable: &str) -> bool {
 
 /// The exit status after SIGTERM, and after the failure of a component: 1 for k3s 1.21, and 0 from 1.33 on.
 fn exit_status() -> i32 {
-    i32::from(std::env::var("STAND_IN_VERSION").is_ok_and(|version| version.starts_with("v1.21.")))
+    match std::env::var("STAND_IN_VERSION") {
+        Ok(version) if version.starts_with("v1.21.") => 1,
+        _ => 0,
+    }
 }
 
 /// The duration in this environment variable; 0 if it is not set.
@@ -166,7 +169,8 @@ fn report(path: &Path, arguments: &str) {
 
     // The rename is atomic, so a test that waits for the file never reads a partial report.
     let temp_path = path.with_extension("new");
-    fs::write(&temp_path, lines).and_then(|()| fs::rename(&temp_path, path)).expect("a report");
+    fs::write(&temp_path, lines).expect("a report");
+    fs::rename(&temp_path, path).expect("a report");
 }
 
 /// Sends READY=1 to the supervisor.

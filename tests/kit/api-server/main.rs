@@ -80,13 +80,13 @@ fn serve(listener: &TcpListener, program: &[String]) {
     thread::scope(|scope| {
         for stream in listener.incoming().flatten() {
             // A client may go away at any time.
-            scope.spawn(move || drop(connection(stream, program)));
+            scope.spawn(move || drop(serve_connection(stream, program)));
         }
     });
 }
 
 /// Answers one request, in plain HTTP or in TLS.
-fn connection(mut stream: TcpStream, program: &[String]) -> io::Result<()> {
+fn serve_connection(mut stream: TcpStream, program: &[String]) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let mut header = [0; 5];
     stream.read_exact(&mut header)?;
@@ -114,7 +114,10 @@ fn connection(mut stream: TcpStream, program: &[String]) -> io::Result<()> {
         tls.complete_io(&mut stream)?;
     }
 
-    let client = tls.peer_certificates().and_then(<[_]>::first).map(|der| der.to_vec()).unwrap_or_default();
+    let client = match tls.peer_certificates() {
+        Some([leaf, ..]) => leaf.to_vec(),
+        _ => Vec::new(),
+    };
     let mut stream = StreamOwned::new(tls, stream);
     let response = respond(&mut stream, program, &client)?;
     stream.write_all(&response)?;
@@ -147,7 +150,8 @@ fn respond(stream: impl Read, program: &[String], client: &[u8]) -> io::Result<V
         let mut all = head.iter().filter_map(|line| line.split_once(": "));
         all.find(|(key, _)| key.eq_ignore_ascii_case(name)).map_or("", |(_, value)| value)
     };
-    let words = Vec::from_iter(head.first().into_iter().flat_map(|line| line.split(' ')));
+    let request_line = head.first().map_or("", String::as_str);
+    let words = Vec::from_iter(request_line.split(' '));
     let [method, target, _] = words[..] else { return Err(io::ErrorKind::InvalidData.into()) };
 
     let (user, group) = certificates::subject(client);

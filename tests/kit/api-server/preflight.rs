@@ -13,7 +13,10 @@ const CHECKS: &[(&str, Check)] = &[
     ("cgroups", cgroups),
     ("overlay", overlay),
     ("propagation", propagation),
-    ("vxlan", || ip("link add flannel.1 type vxlan id 1 dev wg0 dstport 8472").and_then(|()| ip("link del flannel.1"))),
+    ("vxlan", || {
+        ip("link add flannel.1 type vxlan id 1 dev wg0 dstport 8472")?;
+        ip("link del flannel.1")
+    }),
     ("bridge", || {
         ip("link add cni0 type bridge")?;
         ip("link add veth-pod type veth peer name eth-pod")?;
@@ -72,7 +75,9 @@ fn cgroups() -> Result<(), String> {
     let mut child = Command::new("sleep").arg("1000").spawn().map_err(with_context("sleep"))?;
     let moved = fs::write(format!("{pods}/preflight/cgroup.procs"), child.id().to_string())
         .map_err(with_context("cgroup.procs"));
-    drop(child.kill().and_then(|()| child.wait()));
+    if child.kill().is_ok() {
+        drop(child.wait());
+    }
     moved
 }
 

@@ -69,7 +69,7 @@ fn pid_1_cannot_panic_or_block() {
         INIT.contains(&source.crate_name()) && !OUTSIDE_OF_INIT.iter().any(|path| source.path.starts_with(path))
     };
     let found: Vec<_> = rust("src").iter().filter(is_init).flat_map(indexing).collect();
-    super::none(&found);
+    super::assert_no_findings(&found);
 }
 
 /// Under musl, std's `custom_flags` drops `O_PATH`, and the file is then opened for reading.
@@ -82,7 +82,7 @@ fn no_handle_is_opened_through_std() {
         .filter(has_flag)
         .map(|source| finding(source, 1, "O_PATH: use sys::file::open_handle"))
         .collect();
-    super::none(&found);
+    super::assert_no_findings(&found);
 }
 
 #[test]
@@ -91,7 +91,7 @@ fn code_before_pid_1_uses_no_indexing() {
         BEFORE_PID_1.iter().any(|prefix| source.path.starts_with(prefix)) && !source.path.ends_with("/tests.rs")
     };
     let found: Vec<_> = rust("src").iter().filter(is_early).flat_map(indexing).collect();
-    super::none(&found);
+    super::assert_no_findings(&found);
     for prefix in BEFORE_PID_1 {
         assert!(rust("src").iter().any(|source| source.path.starts_with(prefix)), "{prefix} does not exist");
     }
@@ -100,7 +100,7 @@ fn code_before_pid_1_uses_no_indexing() {
 #[test]
 fn no_file_has_a_path_of_the_development_machine() {
     let found: Vec<_> = files("").iter().flat_map(machine_paths).collect();
-    super::none(&found);
+    super::assert_no_findings(&found);
 }
 
 #[test]

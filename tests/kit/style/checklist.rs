@@ -10,7 +10,7 @@ fn named(text: &str) -> impl Iterator<Item = (&str, &str)> {
 
 /// Whether `file` has the test: a function in Rust, a `check` in a script.
 /// `file` is a path that begins with a suite or a crate, with or without its extension.
-fn has(texts: &[(String, String)], file: &str, test: &str) -> bool {
+fn has_test(texts: &[(String, String)], file: &str, test: &str) -> bool {
     let mut paths = vec![file.to_owned()];
     paths.extend(["", "init/", "node/", "machine/", "sim/"].map(|subject| format!("tests/{subject}{file}.rs")));
     for product in PRODUCTS {
@@ -31,16 +31,20 @@ fn has(texts: &[(String, String)], file: &str, test: &str) -> bool {
 
 /// The named tests that do not exist, and the table rows whose last cell names neither a test nor a reason.
 fn missing(path: &str, list: &str, texts: &[(String, String)]) -> Vec<Finding> {
-    let lines = list.lines().zip(1..);
-    let findings_in_line = |(line, number): (&str, usize)| {
-        let absent = named(line).filter(|(file, test)| !has(texts, file, test));
-        let messages = absent.map(|(file, test)| format!("{path}:{number}: there is no {file}::{test}"));
+    let mut found = Vec::new();
+    for (line, number) in list.lines().zip(1_usize..) {
+        for (file, test) in named(line) {
+            if !has_test(texts, file, test) {
+                found.push(Finding(format!("{path}:{number}: there is no {file}::{test}")));
+            }
+        }
+
         let has_empty_last_cell = line.strip_prefix("| ").is_some_and(|row| row.ends_with("|  |"));
-        messages
-            .chain(has_empty_last_cell.then(|| format!("{path}:{number}: neither a test nor a reason")))
-            .collect::<Vec<_>>()
-    };
-    lines.flat_map(findings_in_line).map(Finding).collect()
+        if has_empty_last_cell {
+            found.push(Finding(format!("{path}:{number}: neither a test nor a reason")));
+        }
+    }
+    found
 }
 
 #[test]
@@ -51,7 +55,7 @@ fn every_test_that_is_named_is_there() {
     for (path, min_names) in [("tests/CHECKLIST.md", 80), ("src/docs/reference/security.md", 20)] {
         let list = files(path).remove(0).text;
         assert!(named(&list).count() >= min_names);
-        super::none(&missing(path, &list, &texts));
+        super::assert_no_findings(&missing(path, &list, &texts));
     }
 }
 

@@ -100,8 +100,8 @@ fn io_in_manifest(manifest: &Source) -> Vec<Finding> {
 fn pure_crates_do_no_io() {
     let manifests: Vec<_> = files("src").into_iter().filter(|file| file.path.ends_with("/Cargo.toml")).collect();
     assert_eq!(manifests.len(), PURE.len() + WITH_IO.len());
-    super::none(&manifests.iter().flat_map(io_in_manifest).collect::<Vec<_>>());
-    super::none(&rust("src").iter().flat_map(io_in_pure_code).collect::<Vec<_>>());
+    super::assert_no_findings(&manifests.iter().flat_map(io_in_manifest).collect::<Vec<_>>());
+    super::assert_no_findings(&rust("src").iter().flat_map(io_in_pure_code).collect::<Vec<_>>());
 }
 
 /// Finds the dependencies of a crate on a crate of a product that comes later in `PRODUCTS`.
@@ -117,7 +117,9 @@ fn upward_dependencies(manifest: &Source, all: &[Source]) -> Vec<Finding> {
 #[test]
 fn a_product_uses_no_later_one() {
     let manifests: Vec<_> = files("src").into_iter().filter(|file| file.path.ends_with("/Cargo.toml")).collect();
-    super::none(&manifests.iter().flat_map(|manifest| upward_dependencies(manifest, &manifests)).collect::<Vec<_>>());
+    super::assert_no_findings(
+        &manifests.iter().flat_map(|manifest| upward_dependencies(manifest, &manifests)).collect::<Vec<_>>(),
+    );
 
     let planted =
         Source::planted("src/cluster-node/k3s/Cargo.toml", "appliance.workspace = true\nsys.workspace = true");

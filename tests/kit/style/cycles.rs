@@ -36,27 +36,37 @@ fn definer<'a>(imports: &'a Imports, path: &str) -> Option<&'a str> {
     }
 }
 
+/// `path`, which `module` uses, from the root of the crate. A relative path begins with a name that one of the `used`
+/// paths imports, or else with a child of the module.
+fn absolute(path: &str, module: &str, used: &[&str]) -> String {
+    let (first, rest) = match path.split_once("::") {
+        None | Some(("crate", _)) => return path.to_owned(),
+        Some(parts) => parts,
+    };
+    match used.iter().find(|it| it.starts_with("crate::") && it.ends_with(&format!("::{first}"))) {
+        Some(imported) => format!("{imported}::{rest}"),
+        None => format!("{module}::{path}"),
+    }
+}
+
+/// The module of a file, and its entry for [`Imports`].
+fn module_and_imports(source: &Source) -> (String, Vec<(String, bool)>) {
+    let module = source.module().join("::");
+    let lines: Vec<_> = source.text.lines().collect();
+    let found = source.paths();
+    let paths: Vec<_> = found.iter().map(|(_, path)| path.trim_end_matches("::self")).collect();
+
+    let mut imports = Vec::new();
+    for ((number, _), path) in found.iter().zip(&paths) {
+        let line = lines[*number - 1];
+        let is_exported = line.starts_with("pub") && line.contains(" use ");
+        imports.push((absolute(path, &module, &paths), is_exported));
+    }
+    (module, imports)
+}
+
 /// The imports that are part of a cycle or lie between two cycles, each as "A uses B".
 fn in_cycles(sources: &[Source]) -> Vec<String> {
-    // The module of a file, and its entry for `Imports`.
-    let module_and_imports = |source: &Source| {
-        let module = source.module().join("::");
-        let found = source.paths();
-        let lines: Vec<_> = source.text.lines().collect();
-        let is_exported =
-            found.iter().map(|(line, _)| lines[line - 1].starts_with("pub") && lines[line - 1].contains(" use "));
-        let paths: Vec<_> = found.iter().map(|(_, path)| path.trim_end_matches("::self")).collect();
-        // A relative path begins with either an imported name or a child of this module.
-        let resolve = |path: &&str| match path.split_once("::") {
-            Some((first, rest)) if first != "crate" => {
-                let imported = paths.iter().find(|it| it.starts_with("crate::") && it.ends_with(&format!("::{first}")));
-                imported.map_or_else(|| format!("{module}::{path}"), |imported| format!("{imported}::{rest}"))
-            }
-            _ => (*path).to_owned(),
-        };
-        (module.clone(), paths.iter().map(resolve).zip(is_exported).collect())
-    };
-
     let imports: Imports =
         sources.iter().filter(|source| !source.path.contains("tests")).map(module_and_imports).collect();
     let mut edges = BTreeSet::new();

@@ -23,8 +23,11 @@ struct Job<'a> {
 impl Job<'_> {
     /// The words of the command that follow the words `start`. `None` if the command lacks them or the job has no tier.
     fn after(&self, start: &[&str]) -> Option<&[&str]> {
+        if self.tier == "-" {
+            return None;
+        }
         let at = self.command.windows(start.len()).position(|words| words == start)?;
-        (self.tier != "-").then(|| &self.command[at + start.len()..])
+        Some(&self.command[at + start.len()..])
     }
 
     /// The suite that the job runs, and the tags that it selects, on the host, in a guest or under qemu-user.
@@ -60,8 +63,11 @@ impl Job<'_> {
 
         // Without arguments, the calling script runs all scenarios whose names begin with a number.
         let is_default = path.contains("/scenarios/") && name.starts_with(|first: char| first.is_ascii_digit());
-        let is_selected =
-            arguments.is_some_and(|words| if words.is_empty() { is_default } else { words.contains(&name) });
+        let is_selected = match arguments {
+            None => false,
+            Some([]) => is_default,
+            Some(words) => words.contains(&name),
+        };
         self.command.contains(&path) || is_selected
     }
 }
@@ -94,9 +100,9 @@ fn jobs(table: &str) -> Vec<Job<'_>> {
 
 /// Whether the code of `caller` runs or sources the script at `path`.
 fn calls(caller: &Source, path: &str) -> bool {
-    let relative = |base: &str| Some(format!("/{}", path.strip_prefix(base)?));
+    let caller_directory = directory(&caller.path).trim_end_matches("scenarios/");
     // The path of the script as it would follow a variable for the caller's directory, as in `$here/part.sh`.
-    let nearby = relative(directory(&caller.path).trim_end_matches("scenarios/"));
+    let nearby = path.strip_prefix(caller_directory).map(|rest| format!("/{rest}"));
     let is_path_character = |it: char| it.is_alphanumeric() || "/._-".contains(it);
     let is_call = |word: &str| {
         word.ends_with(path) || word.find('/').is_some_and(|slash| Some(&word[slash..]) == nearby.as_deref())
@@ -166,7 +172,7 @@ fn test_scripts() -> Vec<Source> {
 
 #[test]
 fn every_script_has_a_job() {
-    super::none(&scripts_without_job(&jobs(&table()), &test_scripts()));
+    super::assert_no_findings(&scripts_without_job(&jobs(&table()), &test_scripts()));
 }
 
 /// The suite of a path such as `tests/init/ns/main.rs`.
@@ -243,7 +249,7 @@ fn the_shared_verbs_are_defined_once() {
             found.push(finding(second, 1, &format!("{} defines `{verb}` too; choose another name", first.path)));
         }
     }
-    super::none(&found);
+    super::assert_no_findings(&found);
 }
 
 #[test]
@@ -251,7 +257,7 @@ fn every_tag_has_a_job() {
     let table = table();
     let jobs = jobs(&table);
     let sources = rust("src").into_iter().chain(rust("tests"));
-    super::none(&sources.flat_map(|source| tests_without_job(&jobs, &source)).collect::<Vec<_>>());
+    super::assert_no_findings(&sources.flat_map(|source| tests_without_job(&jobs, &source)).collect::<Vec<_>>());
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Limits the words of each guide. A guide ends when its task is done: its rules belong to `src/docs/reference`.
 
-use crate::none;
+use crate::assert_no_findings;
 use crate::source::{Finding, Source, files, finding};
 
 const GUIDES: &str = "src/docs/guide";
@@ -54,7 +54,7 @@ fn too_long(page: &Source) -> Option<Finding> {
 fn no_guide_exceeds_its_limit() {
     let guides = files(GUIDES);
     assert!(guides.len() > 20);
-    none(&guides.iter().filter_map(too_long).collect::<Vec<_>>());
+    assert_no_findings(&guides.iter().filter_map(too_long).collect::<Vec<_>>());
 }
 
 #[test]

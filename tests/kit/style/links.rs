@@ -54,7 +54,7 @@ fn broken(page: &Source) -> Vec<Finding> {
 fn every_link_leads_somewhere() {
     let pages: Vec<Source> = files("").into_iter().filter(|source| source.path.ends_with(".md")).collect();
     assert!(pages.iter().flat_map(|page| page.text.lines()).flat_map(links).count() > 40);
-    super::none(&pages.iter().flat_map(broken).collect::<Vec<_>>());
+    super::assert_no_findings(&pages.iter().flat_map(broken).collect::<Vec<_>>());
 }
 
 #[test]

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::none;
+use crate::assert_no_findings;
 use crate::source::{Finding, Source, files, finding, rust};
 
 /// The beginnings of names that look like variables, but are capabilities, fields of os-release, of blkid or of
@@ -33,8 +33,11 @@ fn variables(line: &str) -> Vec<String> {
         let name = &rest[..rest.find(['"', '='])?];
         let is_capitals = name.bytes().all(|byte| byte.is_ascii_uppercase() || byte.is_ascii_digit() || byte == b'_');
         let is_accessed = ["var(", "var_os(", ".env("].iter().any(|call| before.ends_with(call));
-        let is_variable = is_accessed || is_capitals && name.trim_matches('_').contains('_');
-        (is_variable && !NO_VARIABLES.iter().any(|other| name.starts_with(other))).then(|| name.to_owned())
+        let looks_like_variable = is_capitals && name.trim_matches('_').contains('_');
+        if NO_VARIABLES.iter().any(|other| name.starts_with(other)) {
+            return None;
+        }
+        if is_accessed || looks_like_variable { Some(name.to_owned()) } else { None }
     };
     line.match_indices('"').filter_map(variable_at).collect()
 }
@@ -80,13 +83,13 @@ fn the_manual_has_every_variable() {
     let mut sources = rust("src");
     sources
         .retain(|Source { path, .. }| !path.contains("/tests/") && !OTHER_FILES.iter().any(|end| path.ends_with(end)));
-    none(&undocumented(&sources, variables, &["environment", "node-yaml"]));
+    assert_no_findings(&undocumented(&sources, variables, &["environment", "node-yaml"]));
 }
 
 #[test]
 fn the_manual_has_every_option_of_pid_1_and_logd() {
-    none(&undocumented(&rust("src/init/pid1/startup/options.rs"), options, &["clusteros-init"]));
-    none(&undocumented(&rust("src/init/logd/lib.rs"), options, &["logd"]));
+    assert_no_findings(&undocumented(&rust("src/init/pid1/startup/options.rs"), options, &["clusteros-init"]));
+    assert_no_findings(&undocumented(&rust("src/init/logd/lib.rs"), options, &["logd"]));
 }
 
 #[test]

@@ -59,7 +59,7 @@ pub fn cargo_tree(options: &[&str]) -> String {
 
 #[test]
 fn pid_1_is_linked_with_little() {
-    super::none(&unlisted_crates(&cargo_tree(&["--no-default-features"])));
+    super::assert_no_findings(&unlisted_crates(&cargo_tree(&["--no-default-features"])));
 }
 
 #[test]

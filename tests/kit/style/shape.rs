@@ -29,7 +29,7 @@ fn unlisted(manifest: &str, paths: &[String]) -> Vec<Finding> {
 #[test]
 fn files_say_what_they_own() {
     let found: Vec<_> = rust("src").iter().flat_map(misnamed_or_undocumented).collect();
-    super::none(&found);
+    super::assert_no_findings(&found);
 }
 
 #[test]
@@ -45,7 +45,7 @@ fn every_test_is_listed() {
     let of_kit = files("tests/kit/Cargo.toml").remove(0).text.replace("path = \"", "path = \"tests/kit/");
     let manifest = files("Cargo.toml").remove(0).text + &of_kit;
     let paths: Vec<_> = rust("tests").into_iter().map(|source| source.path).collect();
-    super::none(&unlisted(&manifest, &paths));
+    super::assert_no_findings(&unlisted(&manifest, &paths));
 }
 
 #[test]

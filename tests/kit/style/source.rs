@@ -73,7 +73,10 @@ impl Source {
     /// The path without `src` and the directory of the product, so that it begins with the name of the crate.
     pub fn path_from_crate(&self) -> &str {
         let below = self.path.strip_prefix("src/").unwrap_or_default();
-        below.split_once('/').filter(|(first, _)| PRODUCTS.contains(first)).map_or(below, |(_, rest)| rest)
+        match below.split_once('/') {
+            Some((product, rest)) if PRODUCTS.contains(&product) => rest,
+            _ => below,
+        }
     }
 
     /// The directory of the file's crate, or the name of a file directly in `src`.
@@ -95,10 +98,14 @@ impl Source {
     /// The text before the tests at the end of the file, with its comments and literals.
     pub fn before_tests(&self) -> &str {
         // A declaration such as `#[cfg(test)] mod tests;` may stand before the product's code.
-        let is_inline =
-            |(at, _): &(usize, &str)| self.text[*at..].lines().nth(1).is_some_and(|line| line.contains('{'));
-        let tests = self.text.match_indices("\n#[cfg(test)]\n").map(|(at, text)| (at + 1, text)).find(is_inline);
-        &self.text[..tests.map_or(self.text.len(), |(at, _)| at)]
+        for (newline, _) in self.text.match_indices("\n#[cfg(test)]\n") {
+            let (before, rest) = self.text.split_at(newline + 1);
+            let is_inline = rest.lines().nth(1).is_some_and(|line| line.contains('{'));
+            if is_inline {
+                return before;
+            }
+        }
+        &self.text
     }
 
     /// The path of its module from the root of its crate.
@@ -150,7 +157,9 @@ fn trees(code: &str) -> Vec<(usize, String)> {
 
     while let Some(&letter) = letters.get(at) {
         if !(letter.is_alphabetic() || letter == '_') {
-            line += usize::from(letter == '\n');
+            if letter == '\n' {
+                line += 1;
+            }
             at += 1;
             continue;
         }
@@ -171,7 +180,9 @@ fn trees(code: &str) -> Vec<(usize, String)> {
                 '}' => depth = depth.saturating_sub(1),
                 _ => {}
             }
-            line += usize::from(letter == '\n');
+            if letter == '\n' {
+                line += 1;
+            }
             at += 1;
         }
 

@@ -307,8 +307,11 @@ impl FakeKernel {
         let is_whole_unit = unit.searches_whole_unit(scope);
         let is_leftover =
             |process: &Process| process.cgroup == Some(id) && process.unit.is_none() && process.zombie.is_none();
-        let members: Vec<i32> =
-            self.processes.iter().filter(|(_, p)| is_whole_unit && is_leftover(p)).map(|(pid, _)| *pid).collect();
+        let members: Vec<i32> = if is_whole_unit {
+            self.processes.iter().filter(|(_, p)| is_leftover(p)).map(|(pid, _)| *pid).collect()
+        } else {
+            Vec::new()
+        };
         let in_group = self.group_has_members(group);
 
         if scope == SignalScope::None {
@@ -454,7 +457,9 @@ impl FakeKernel {
         let mut hand_overs = Vec::new();
 
         for (&pid, process) in &mut self.processes {
-            while let Some((_, action)) = process.actions.first().copied().filter(|(at, _)| *at <= now) {
+            while let Some(&(due, action)) = process.actions.first()
+                && due <= now
+            {
                 process.actions.remove(0);
                 if process.zombie.is_some() {
                     continue;
@@ -568,14 +573,15 @@ impl FakeKernel {
         }
 
         for NewOrphan { cgroup, leader, signal, asked } in orphans {
-            if let (Some(pid), Some(signal)) = (self.orphan(now, cgroup, leader, asked), signal) {
+            let Some(pid) = self.add_orphan(now, cgroup, leader, asked) else { continue };
+            if let Some(signal) = signal {
                 self.deliver(now, pid, signal);
             }
         }
 
         for HandOver { unit, cgroup, leader, sender, asked } in hand_overs {
             // The child leads its own group, or stays in its parent's.
-            if let Some(new_main) = self.orphan(now, cgroup, leader, asked) {
+            if let Some(new_main) = self.add_orphan(now, cgroup, leader, asked) {
                 let group = if self.random.chance(30) { new_main } else { leader };
                 if let Some(process) = self.processes.get_mut(&new_main) {
                     process.group = if group == new_main { None } else { Some(group) };
@@ -598,7 +604,7 @@ impl FakeKernel {
 
     /// Adds a child that PID 1 has adopted, and returns its pid; `None` if no pid is free. With `asked`, its parent was
     /// already asked to stop, so the child counts as asked too.
-    fn orphan(&mut self, now: Time, cgroup: Option<UnitId>, leader: i32, asked: bool) -> Option<i32> {
+    fn add_orphan(&mut self, now: Time, cgroup: Option<UnitId>, leader: i32, asked: bool) -> Option<i32> {
         // The kernel does not reuse the id of a process group that still has a process.
         let pid = (26..60).find(|pid| !self.processes.contains_key(pid) && !self.group_has_members(Pid(*pid)))?;
         let term_delay = if self.random.chance(70) { Some(self.short_delay()) } else { None };

@@ -96,8 +96,11 @@ fn simulate_seed(seed: u64, trace: bool, resumer: Resumer) -> Result<(u64, Resum
 /// Draws a table and options, and simulates the lifetime. Returns the number of steps, and the resumer.
 fn run_lifetime(mut random: RandomSource, seed: u64, trace: bool, resumer: Resumer) -> Result<(u64, Resumer), String> {
     let table = tables::table(&mut random);
-    let skips =
-        table.units.iter().map(|unit| (!unit.main && !unit.last && random.chance(5)).then(|| "no".into())).collect();
+    let mut skips = Vec::new();
+    for unit in &table.units {
+        let is_skipped = !unit.main && !unit.last && random.chance(5);
+        skips.push(is_skipped.then(|| "no".into()));
+    }
 
     if trace {
         for unit in &table.units {
@@ -199,7 +202,7 @@ impl Resumer {
     }
 
     /// Adds an action to the hash.
-    fn see(&mut self, now: Time, action: &Action) {
+    fn hash_action(&mut self, now: Time, action: &Action) {
         if let Some(seen) = &mut self.seen {
             (now, format!("{action:?}")).hash(seen);
         }
@@ -409,9 +412,10 @@ impl Lifetime {
 
     /// Checks that a service that ended successfully after some work restarts without the backoff of a failure.
     fn check_worked(&mut self) -> Result<(), String> {
-        let Some((id, until)) = self.worked.take().filter(|(id, _)| !self.kernel.resource_failure[id.index()]) else {
+        let Some((id, until)) = self.worked.take() else { return Ok(()) };
+        if self.kernel.resource_failure[id.index()] {
             return Ok(());
-        };
+        }
         let name = &self.kernel.table.units[id.index()].name;
         let views = self.machine.views(self.now);
         // Exception: the service had sent STOPPING=1 but did not end, and PID 1 had to stop it.
@@ -469,10 +473,12 @@ impl Lifetime {
 
     /// Records that a unit is ready after a successful probe.
     fn record_probe(&mut self, pid: Pid, how: ExitReason) {
-        let probe = self.kernel.processes.get(&pid.0).filter(|process| process.role == Role::Probe);
+        let Some(process) = self.kernel.processes.get(&pid.0) else { return };
+        let (Some(id), Role::Probe) = (process.unit, process.role) else { return };
         // A probe that PID 1 has killed does not count, even if it exited with 0 first.
-        let passed = probe.filter(|process| !process.asked && how == ExitReason::Code(0));
-        let Some(id) = passed.and_then(|process| process.unit) else { return };
+        if process.asked || how != ExitReason::Code(0) {
+            return;
+        }
         let Some(main) = self.kernel.process_of(id, Role::Main) else { return };
 
         let ready = self.kernel.table.units[id.index()].ready.clone();
@@ -515,10 +521,10 @@ impl Lifetime {
             success && self.up[id.index()] && unit.restart == Restart::Always && unit.kind == Kind::Service;
         // The main process may be a child of an earlier main process. PID 1 counts its uptime from the last start of
         // the unit.
-        let started_at =
-            self.model.get(&unit.name).map_or(process.spawned_at, |model| model.started_at.max(process.spawned_at));
+        let unit_started_at = self.model.get(&unit.name).map_or(process.spawned_at, |model| model.started_at);
+        let uptime = self.now.since(unit_started_at);
+        let started_at = unit_started_at.max(process.spawned_at);
         let has_run_a_second = self.now.since(started_at) >= Duration::from_secs(1);
-        let uptime = self.now.since(self.model.get(&unit.name).map_or(started_at, |model| model.started_at));
         let is_failed_start =
             unit.supervisor.as_ref().is_some_and(|rules| !self.up[id.index()] || uptime < rules.start_time);
         // With `supervisor`, an exit before `start_time` is a failed start, whatever its status.
@@ -555,7 +561,7 @@ impl Lifetime {
         loop {
             let non_log = if ended { self.machine.next_non_log_action(self.now) } else { None };
             let Some(action) = non_log.or_else(|| self.machine.next(self.now)) else { break };
-            self.resumer.see(self.now, &action);
+            self.resumer.hash_action(self.now, &action);
             self.resumer.maybe_resume(&mut self.machine)?;
             self.record_give_up()?;
 
@@ -598,8 +604,12 @@ impl Lifetime {
         match action {
             Action::Spawn { unit, role } => {
                 self.check_spawn(unit, role)?;
-                self.finish_due[unit.index()] &= role != Role::Finish;
-                self.ended[unit.index()] &= !matches!(role, Role::Main | Role::Finish);
+                if role == Role::Finish {
+                    self.finish_due[unit.index()] = false;
+                }
+                if matches!(role, Role::Main | Role::Finish) {
+                    self.ended[unit.index()] = false;
+                }
                 self.record_spawn(unit, role)?;
                 let outcome = self.kernel.spawn(self.now, unit, role);
                 self.machine.handle(self.now, Event::Spawned { unit, role, outcome });
@@ -633,7 +643,7 @@ impl Lifetime {
                 self.check_kill(unit)?;
                 self.kernel.kill_cgroup(self.now, unit);
             }
-            Action::Forget { unit } => self.forgotten(unit)?,
+            Action::Forget { unit } => self.check_forgotten(unit)?,
             Action::CloseLogs => self.kernel.close_logs(self.now),
             Action::Log(_, text) => {
                 if text.is_empty() || text.contains('\n') {
@@ -649,7 +659,7 @@ impl Lifetime {
             }
             Action::Halt(verdict) => {
                 self.halted = true;
-                self.check_undone()?;
+                self.check_stop_commands_ran()?;
                 if self.shutdowns == 0 {
                     return Err("halted without a request".into());
                 }
@@ -678,7 +688,7 @@ impl Lifetime {
         self.finish_due[id.index()] = false;
         self.ended[id.index()] = false;
         self.up[id.index()] = self.state(&self.kernel.table.units[id.index()].name.clone()) == "up";
-        self.goes_on(id);
+        self.record_new_main(id);
     }
 
     /// Checks that the unit may start a process in this role now.
@@ -699,7 +709,8 @@ impl Lifetime {
             Role::Finish => return Ok(()),
             Role::Probe => {
                 let main = self.kernel.process_of(id, Role::Main).map(|Pid(pid)| &self.kernel.processes[&pid]);
-                if self.shutdowns > 0 || !main.is_some_and(|main| main.execed) {
+                let is_running = main.is_some_and(|main| main.execed);
+                if self.shutdowns > 0 || !is_running {
                     return Err(format!("{} is probed, and does not run, or is to end", unit.name));
                 }
                 return match (self.state(&unit.name), &unit.health) {
@@ -787,7 +798,7 @@ impl Lifetime {
                 let depends_on_it = other.needs.iter().any(|need| need.unit == id)
                     || other.binds.contains(&id)
                     || other.wants.contains(&id)
-                    || at > id.index() && is_in_another_stop_group(unit, other);
+                    || (at > id.index() && is_in_another_stop_group(unit, other));
                 if !depends_on_it {
                     continue;
                 }
@@ -814,7 +825,9 @@ impl Lifetime {
         let unit = &self.kernel.table.units[id.index()];
         let is_alive = |process: &Process| process.zombie.is_none() && !process.stuck;
         let lives = |role| self.kernel.process_of(id, role).is_some_and(|pid| is_alive(&self.kernel.processes[&pid.0]));
-        if unit.last || (self.shutdowns == 0 && (unit.kill != Kill::Cgroup || unit.main)) {
+        let kills_cgroup = unit.kill == Kill::Cgroup && !unit.main;
+        let is_allowed = kills_cgroup || self.shutdowns > 0;
+        if unit.last || !is_allowed {
             return Err(format!("the cgroup of {} is killed, against its key kill", unit.name));
         }
         if !lives(Role::Main) && !lives(Role::Stop) {
@@ -848,7 +861,11 @@ impl Lifetime {
             let ends_all = unit.kill == Kill::Cgroup && !unit.main && !unit.last;
 
             // If a reload has changed `kill`, the new value applies only after the unit has run again.
-            process.spared = if down { process.spared || !ends_all } else { process.spared && !ran.contains(&id) };
+            if down && !ends_all {
+                process.spared = true;
+            } else if !down && ran.contains(&id) {
+                process.spared = false;
+            }
             if down && !process.spared {
                 return Err(format!("{} is {}, and pid {pid} is left of it", unit.name, state));
             }

@@ -27,11 +27,11 @@ impl Lifetime {
         }
 
         let table = changed(random, &self.kernel.table, &mut self.names);
-        let skips: Vec<Option<String>> = table
-            .units
-            .iter()
-            .map(|unit| (unit.when.path.is_some() && random.chance(60)).then(|| "no".into()))
-            .collect();
+        let mut skips: Vec<Option<String>> = Vec::new();
+        for unit in &table.units {
+            let is_skipped = unit.when.path.is_some() && random.chance(60);
+            skips.push(is_skipped.then(|| "no".into()));
+        }
 
         if self.trace {
             eprintln!("{:>14} a new table", self.now.nanos());
@@ -66,7 +66,7 @@ impl Lifetime {
 
         self.renumber(&reloaded.moves)?;
         let state = |name: &str| before.iter().find(|seen| seen.name == name).map(|seen| seen.state);
-        self.record_reload(&reloaded.differences, (&table, &skips), state);
+        self.record_reload(&reloaded.differences, &table, &skips, state);
         self.names_now = table.units.iter().map(|unit| unit.name.clone()).collect();
         self.signalled.clear();
         self.drain(false)?;
@@ -140,7 +140,7 @@ impl Lifetime {
     }
 
     /// Checks that a forgotten unit has no process.
-    pub fn forgotten(&self, id: UnitId) -> Result<(), String> {
+    pub fn check_forgotten(&self, id: UnitId) -> Result<(), String> {
         match self.kernel.process_of(id, Role::Main) {
             Some(pid) => Err(format!("{} is forgotten while {pid:?} runs", self.kernel.table.units[id.index()].name)),
             None => Ok(()),

@@ -91,11 +91,10 @@ impl Lifetime {
 
         let is_plain = unit.kill != Kill::Cgroup && unit.give_up.is_none() && self.started(id)?.finish.is_none();
         let is_early = self.now.since(self.model.get(&unit.name)?.started_at) < rules.start_time;
-        (is_plain && view.state.word() == "up" && view.pending.is_none()).then_some(SupervisedExit {
-            unit: id,
-            is_early,
-            retries: rules.start_retries,
-        })
+        if !is_plain || view.state.word() != "up" || view.pending.is_some() {
+            return None;
+        }
+        Some(SupervisedExit { unit: id, is_early, retries: rules.start_retries })
     }
 
     /// Checks the reaction to `exit`. After a failed start, the unit waits for a whole number of seconds, or gives up.
@@ -163,7 +162,8 @@ impl Lifetime {
         let model = self.model(unit);
         model.wanted = Some(wish != Operation::Stop);
         model.may_restart = true;
-        if runs_again || wish != Operation::Start && matches!(state, "starting" | "up" | "done" | "stopping") {
+        let stops_active_unit = wish != Operation::Start && matches!(state, "starting" | "up" | "done" | "stopping");
+        if runs_again || stops_active_unit {
             model.restart_due_after = Some(restarts);
         }
     }
@@ -178,10 +178,14 @@ impl Lifetime {
             Operation::Stop => matches!(view.state.word(), "off" | "stopping") || view.pending == Some(Operation::Stop),
             Operation::Start | Operation::Restart => {
                 // A job that has run stays off if a unit to which it is bound stopped.
-                let is_over = self.has_run_as_job(unit) && view.state.word() == "off";
-                let is_lost =
-                    matches!(view.state.word(), "off" | "failed") && !is_over || view.pending == Some(Operation::Stop);
-                !is_lost && (view.state.word() != "backoff" || !self.kernel.calm)
+                let is_over = self.has_run_as_job(unit);
+                match view.state.word() {
+                    _ if view.pending == Some(Operation::Stop) => false,
+                    "off" => is_over,
+                    "failed" => false,
+                    "backoff" => !self.kernel.calm,
+                    _ => true,
+                }
             }
             Operation::Reload => true,
         };
@@ -208,7 +212,7 @@ impl Lifetime {
     }
 
     /// Records that another process has become the main process.
-    pub fn goes_on(&mut self, id: UnitId) {
+    pub fn record_new_main(&mut self, id: UnitId) {
         let model = self.model(id);
         model.must_stay_down = false;
         model.stop_command_due = false;
@@ -275,7 +279,8 @@ impl Lifetime {
     pub fn record_reload(
         &mut self,
         found: &[Difference],
-        (table, skips): (&Table, &[Option<String>]),
+        table: &Table,
+        skips: &[Option<String>],
         before: impl Fn(&str) -> Option<&'static str>,
     ) {
         self.model.values_mut().for_each(|model| model.may_restart = true);
@@ -312,7 +317,9 @@ impl Lifetime {
             // as new if it becomes a job, or stops being one.
             let is_job = table.units[at].schedule.is_some();
             let is_new = if is_job { keys.contains(&"type") } else { enabled && keys.contains(&"schedule") };
-            if *fate == ReloadEffect::Added || is_new || switched && !(is_job && enabled) {
+            let is_enabled_job = is_job && enabled;
+            let follows_switch = switched && !is_enabled_job;
+            if *fate == ReloadEffect::Added || is_new || follows_switch {
                 model.restart_due_after = None;
                 model.wanted = Some(enabled && !is_job);
             }
@@ -320,7 +327,7 @@ impl Lifetime {
     }
 
     /// Checks at the end of the node that every required `stop` command has run.
-    pub fn check_undone(&self) -> Result<(), String> {
+    pub fn check_stop_commands_ran(&self) -> Result<(), String> {
         let left = |unit: &&Unit| self.model.get(&unit.name).is_some_and(|model| model.stop_command_due);
         let forced = self.shutdowns >= 3 || self.over_budget();
         match self.kernel.table.units.iter().find(left) {
@@ -343,16 +350,14 @@ impl Lifetime {
         let runs = matches!(view.state.word(), "up" | "done");
         let down = matches!(view.state.word(), "off" | "failed");
 
+        let is_outdated = model
+            .started
+            .as_ref()
+            .is_some_and(|old| (&old.exec, old.kind, &old.env) != (&unit.exec, unit.kind, &unit.env));
+
         // Each row is a condition that must not hold, and its description.
         let violations = [
-            (
-                runs && unit.schedule.is_none()
-                    && model
-                        .started
-                        .as_ref()
-                        .is_some_and(|old| (&old.exec, old.kind, &old.env) != (&unit.exec, unit.kind, &unit.env)),
-                "it is not what the table says",
-            ),
+            (runs && unit.schedule.is_none() && is_outdated, "it is not what the table says"),
             (runs && model.restart_due_after.is_some_and(|before| view.restarts <= before), "it was to begin anew"),
             (runs && !bound, "what it is bound to is not there"),
             (view.state.word() == "waiting" && bound && unit.needs.iter().all(met), "it waits for nothing"),
