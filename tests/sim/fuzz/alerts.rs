@@ -85,7 +85,8 @@ impl Node {
                 }
                 Some(Action::Post(post)) => {
                     let text = post.text;
-                    assert!(text.len() <= MAX_TEXT_BYTES && !text.contains("://"), "{text}");
+                    assert!(text.len() <= MAX_TEXT_BYTES, "{text}");
+                    assert!(!text.contains("://"), "{text}");
                     assert!(!text.contains(|letter: char| letter.is_control() && letter != '\n'), "{text:?}");
                     assert!(text.lines().count() <= post.items.len() + 1, "a member has added a line: {text}");
                     self.alerts.handle(self.now, Event::Posted(Outcome::Delivered));

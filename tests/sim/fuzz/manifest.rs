@@ -46,12 +46,18 @@ pub fn file(bytes: &[u8]) {
     }
 
     match channel::parse_index(bytes) {
-        Ok(all) => assert!(all.iter().all(|one| !one.file.contains(['/', '?', '#', '%']) && one.file != "..")),
+        Ok(listings) => {
+            for listing in listings {
+                assert!(!listing.file.contains(['/', '?', '#', '%']), "{}", listing.file);
+                assert_ne!(listing.file, "..");
+            }
+        }
         Err(message) => assert_is_line(&message),
     }
 }
 
 fn assert_is_line(error: &base::Error) {
     let message = error.to_string();
-    assert!(!message.is_empty() && !message.contains(char::is_control), "{message:?}");
+    assert!(!message.is_empty());
+    assert!(!message.contains(char::is_control), "{message:?}");
 }

@@ -69,7 +69,7 @@ pub fn nodes(bytes: &[u8]) {
     let mut rng = Lcg(2);
     let mut now = Time::ZERO + Duration::from_secs(1);
     let mut node = node(now, &mut rng);
-    let mut conn_ids = Vec::new();
+    let mut conn_ids: Vec<ConnectionId> = Vec::new();
     let from = |at: u8| SocketAddr::from(([127, 0, 0, at % 4 + 1], 17946));
     let mut rest = bytes;
     while let Some(([kind, wait, low, high], behind)) = rest.split_first_chunk() {
@@ -79,7 +79,7 @@ pub fn nodes(bytes: &[u8]) {
         now += Duration::from_millis(u64::from(*wait) * 10);
         // The low three bits of the kind select the event. The other bits select the connection or the sender.
         let selector = *kind / 8;
-        let conn_id = conn_ids.get(usize::from(selector) % conn_ids.len().max(1)).copied();
+        let conn_id = if conn_ids.is_empty() { None } else { Some(conn_ids[usize::from(selector) % conn_ids.len()]) };
         match (kind % 8, conn_id) {
             (0 | 1, _) => node.handle(now, Event::Datagram { from: from(selector), bytes }, &mut rng),
             (2, _) => conn_ids.extend(node.accept(now, from(selector))),
@@ -100,7 +100,7 @@ pub fn nodes(bytes: &[u8]) {
             drain(&mut node, &mut rng, now, &mut conn_ids);
             conn_ids.iter().for_each(|conn_id| read_output(&mut node, *conn_id));
             ticks += 1;
-            assert!(ticks < 5, "it would be asked again and again");
+            assert!(ticks < 5, "the deadline stays in the past: a busy loop");
         }
     }
     assert!(node.serf().member(node.name()).is_some(), "a node is a member of its own cluster");
@@ -113,7 +113,10 @@ fn drain(node: &mut Node, rng: &mut Lcg, now: Time, conn_ids: &mut Vec<Connectio
         count += 1;
         assert!(count < 100_000, "no end");
         match action {
-            Action::Send { bytes, .. } => assert!(!bytes.is_empty() && bytes.len() <= 65_507, "{}", bytes.len()),
+            Action::Send { bytes, .. } => {
+                assert!(!bytes.is_empty());
+                assert!(bytes.len() <= 65_507, "{}", bytes.len());
+            }
             Action::Connect { conn_id, .. } => conn_ids.push(conn_id),
             Action::Close(conn_id) => conn_ids.retain(|open| *open != conn_id),
             Action::Resolve { lookup, host, port } => {

@@ -14,7 +14,8 @@ pub fn file(bytes: &[u8]) {
     let lines = bytes.iter().filter(|byte| b"\r\n".contains(byte)).count() + 2;
     for mistake in parsed.mistakes_alone().iter().chain(&parsed.warnings).chain(&shared_mistakes) {
         let message = mistake.to_string();
-        assert!(!mistake.invalid.cause.is_empty() && !message.contains(char::is_control), "{message:?}");
+        assert!(!mistake.invalid.cause.is_empty(), "{message:?}");
+        assert!(!message.contains(char::is_control), "{message:?}");
         assert!(mistake.line.is_none_or(|line| (1..=lines).contains(&line)), "{message}");
     }
 

@@ -36,7 +36,7 @@ fn valid_record() -> &'static (Keyring, Record, Tags) {
 pub fn records(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes);
     let given: Tags = text.lines().filter_map(|line| line.split_once('=')).map(owned).collect();
-    read("node1", &given);
+    check_decoding("node1", &given);
 
     let (_, _, mut tags) = valid_record().clone();
     let before = tags.clone();
@@ -45,8 +45,8 @@ pub fn records(bytes: &[u8]) {
         tags.remove(gone);
     }
     if tags != before {
-        read("node1", &tags);
-        read("node2", &tags);
+        check_decoding("node1", &tags);
+        check_decoding("node2", &tags);
     }
 }
 
@@ -56,17 +56,16 @@ fn owned((tag, value): (&str, &str)) -> (String, String) {
 }
 
 /// Parses a record. It must be the valid one, or result in a short error.
-fn read(name: &str, tags: &Tags) {
+fn check_decoding(name: &str, tags: &Tags) {
     let (keyring, record, _) = valid_record();
     match Record::decode(name, tags, keyring) {
         // The first generation is not signed.
         Ok(read) => assert_eq!(Record { first: None, ..read }, *record),
         Err(error) => {
             let message = error.to_string();
-            assert!(
-                !message.is_empty() && message.len() < 1024 && !message.chars().any(char::is_control),
-                "{message:?}"
-            );
+            assert!(!message.is_empty());
+            assert!(message.len() < 1024, "{message:?}");
+            assert!(!message.chars().any(char::is_control), "{message:?}");
         }
     }
 }

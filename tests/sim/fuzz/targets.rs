@@ -85,10 +85,9 @@ pub fn table(bytes: &[u8]) {
     for (_, text) in &files {
         // Every line of an excerpt must be a line of its file.
         for part in ["a", "b", "web"].iter().filter_map(|name| excerpt::excerpt(text, name)) {
-            assert!(
-                part.lines().all(|line| line.is_empty() || text.lines().any(|own| own.trim_end() == line.trim_end())),
-                "{part:?}"
-            );
+            for line in part.lines().filter(|line| !line.is_empty()) {
+                assert!(text.lines().any(|own| own.trim_end() == line.trim_end()), "{part:?}");
+            }
         }
     }
 
@@ -110,7 +109,8 @@ pub fn table(bytes: &[u8]) {
                 let there = text.split('\n').nth(error.line - 1).expect("a mistake in a line of the file");
                 assert!((1..=there.chars().count() + 2).contains(&error.column), "{error}");
                 let message = error.to_string();
-                assert!(!message.contains('\n') && !error.text.is_empty(), "{message:?}");
+                assert!(!message.contains('\n'), "{message:?}");
+                assert!(!error.text.is_empty(), "{message:?}");
             }
         }
     }
@@ -141,7 +141,8 @@ pub fn notices(bytes: &[u8]) {
     assert!(notices.len() <= 64);
     for notice in notices {
         if let Notice::Status(text) = notice {
-            assert!(text.len() <= 256 && !text.chars().any(char::is_control), "{text:?}");
+            assert!(text.len() <= 256, "{text:?}");
+            assert!(!text.chars().any(char::is_control), "{text:?}");
         }
     }
 }
@@ -213,7 +214,8 @@ pub fn values(bytes: &[u8]) {
     for read in env_file::Assignments::new(&mut file) {
         let at = match read {
             Ok(set) => {
-                assert!(!set.name().is_empty() && set.name().len() < set.text.count_bytes(), "{set:?}");
+                assert!(!set.name().is_empty(), "{set:?}");
+                assert!(set.name().len() < set.text.count_bytes(), "{set:?}");
                 set.line
             }
             Err(error) => {
@@ -221,7 +223,8 @@ pub fn values(bytes: &[u8]) {
                 error.line
             }
         };
-        assert!(previous < at && at as usize <= lines, "line {at} behind line {previous}, of {lines}");
+        assert!(previous < at, "line {at} comes after line {previous}");
+        assert!(at as usize <= lines, "line {at} of {lines}");
         previous = at;
         found += 1;
     }
@@ -247,7 +250,7 @@ pub fn lines(bytes: &[u8]) {
     let mut whole = Vec::new();
     let mut shown = Vec::new();
     let mut keep = |item: Item<'_>| {
-        let Item::Line(line) = item else { panic!("a start without a seam") };
+        let Item::Line(line) = item else { panic!("the start of a process without its marker") };
         assert!(line.text.len() <= MAX_LINE_BYTES);
         whole.extend_from_slice(line.text);
         if !line.goes_on {

@@ -35,16 +35,16 @@ pub fn packets(bytes: &[u8]) {
     // These decoders must not panic. Their results do not matter.
     let _ = Coordinate::decode(bytes);
     let _ = tags::decode(&tags::encode(&tags::decode(bytes)));
-    serf(bytes);
+    check_serf_round_trip(bytes);
 
     // No input can be valid for a key that the fuzzer does not know.
-    assert!(packet::decode(bytes, &keyed).is_err(), "opened");
+    assert!(packet::decode(bytes, &keyed).is_err(), "a packet is accepted without its key");
     let Ok(packet) = packet::decode(bytes, &layers) else { return };
     assert!(packet.messages.len() + packet.broken <= 255);
     for message in &packet.messages {
         assert_eq!(Message::decode(&message.encode()).as_ref(), Ok(message));
         if let Message::User(bytes) = message {
-            serf(bytes);
+            check_serf_round_trip(bytes);
         }
     }
 
@@ -56,7 +56,7 @@ pub fn packets(bytes: &[u8]) {
 
 /// Decodes a Serf message, and encodes it in two round trips. The first may reorder its ring buffer of events; the
 /// second must change nothing.
-fn serf(bytes: &[u8]) {
+fn check_serf_round_trip(bytes: &[u8]) {
     let Ok(message) = SerfMessage::decode(bytes) else { return };
     let once = message.encode();
     assert_eq!(SerfMessage::decode(&once).expect("our own message").encode(), once);
@@ -67,26 +67,26 @@ pub fn streams(bytes: &[u8]) {
     let Some((cut, bytes)) = bytes.split_first() else { return };
     let ring = ring();
     let keyed = Layers { keyring: Some(&ring), compress: true };
-    let request = cut_or_whole(Incoming::<Request>::new, Incoming::feed, bytes, *cut);
+    let request = decode_whole_and_in_pieces(Incoming::<Request>::new, Incoming::feed, bytes, *cut);
     if let Ok(Some(request)) = request {
         let sent = request.encode(&keyed, &mut ConstantRng);
         assert_eq!(Incoming::<Request>::new().feed(&sent, &keyed), Ok(Some(request)));
     }
-    let reply = cut_or_whole(Incoming::<Reply>::new, Incoming::feed, bytes, *cut);
+    let reply = decode_whole_and_in_pieces(Incoming::<Reply>::new, Incoming::feed, bytes, *cut);
     if let Ok(Some(reply)) = reply {
         let sent = reply.encode(&keyed, &mut ConstantRng);
         assert_eq!(Incoming::<Reply>::new().feed(&sent, &keyed), Ok(Some(reply)));
     }
     let refused = Incoming::<Request>::new().feed(bytes, &keyed);
     // A direct request needs no key: `node-agent` checks it.
-    assert!(matches!(refused, Ok(None | Some(Request::Direct(_))) | Err(_)), "opened");
+    assert!(matches!(refused, Ok(None | Some(Request::Direct(_))) | Err(_)), "a stream is accepted without its key");
 }
 
 type Fed<T> = Result<Option<T>, Refusal>;
 
 /// Feeds the bytes to two decoders, whole and in pieces of `cut + 1` bytes. Fails if the results differ, or if the
 /// decoder stores too much.
-fn cut_or_whole<T: PartialEq + std::fmt::Debug>(
+fn decode_whole_and_in_pieces<T: PartialEq + std::fmt::Debug>(
     new: fn() -> Incoming<T>,
     feed: fn(&mut Incoming<T>, &[u8], &Layers<'_>) -> Fed<T>,
     bytes: &[u8],
@@ -95,15 +95,19 @@ fn cut_or_whole<T: PartialEq + std::fmt::Debug>(
     let mut whole = new();
     let mut pieces = new();
     let at_once = feed(&mut whole, bytes, &Layers::default());
-    let in_pieces = bytes.chunks(usize::from(cut) + 1).find_map(|piece| {
-        let fed = feed(&mut pieces, piece, &Layers::default()).transpose();
+    let mut in_pieces: Fed<T> = Ok(None);
+    for piece in bytes.chunks(usize::from(cut) + 1) {
+        in_pieces = feed(&mut pieces, piece, &Layers::default());
         assert!(pieces.buffered_bytes() <= (2 << 20) + 300 * bytes.len(), "{} bytes held", pieces.buffered_bytes());
-        fed
-    });
+        let needs_more = matches!(in_pieces, Ok(None));
+        if !needs_more {
+            break;
+        }
+    }
+
     // If the input has two errors, such as an excessive length and a missing end, each decoder may report a different
     // one.
     let is_error = |fed: &Fed<T>| matches!(fed, Err(Refusal::Malformed(_)));
-    let in_pieces = in_pieces.transpose();
     assert!(in_pieces == at_once || (is_error(&in_pieces) && is_error(&at_once)), "{in_pieces:?}, {at_once:?}");
     at_once
 }

@@ -66,14 +66,19 @@ fn groups_that_began_apart_meet() {
     let mut world = World::new(4);
     for at in 0..6 {
         world.start(searching(7));
-        world.side(at, at / 3);
+        world.move_to_side(at, at / 3);
     }
 
     world.run(10 * MINUTE);
     // Each node knows only the nodes on its side.
-    assert!((0..6).all(|at| (0..6).all(|other| world.status(at, other).is_some() == (at / 3 == other / 3))));
+    for at in 0..6 {
+        for other in 0..6 {
+            let is_same_side = at / 3 == other / 3;
+            assert_eq!(world.status(at, other).is_some(), is_same_side, "{at} and {other}");
+        }
+    }
 
-    (0..6).for_each(|at| world.side(at, 0));
+    (0..6).for_each(|at| world.move_to_side(at, 0));
     let took = world.until("the groups are one", 10 * MINUTE, |world| world.all_see(0..6, Status::Alive));
     assert!(took < 6 * MINUTE, "{took:?}");
 

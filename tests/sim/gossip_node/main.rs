@@ -88,7 +88,7 @@ fn a_node_keeps_trying_its_seeds_after_learning_of_a_member_by_gossip() {
 fn a_network_that_was_cut_in_two_is_one_again() {
     let mut world = World::new(12);
     cluster(&mut world, 8, |_| {});
-    (0..8).for_each(|at| world.side(at, at % 2));
+    (0..8).for_each(|at| world.move_to_side(at, at % 2));
     let has_lost_other_half = |world: &World| {
         let sees_failed = |at: usize, other: usize| world.status(at, other) == Some(Status::Failed);
         let are_apart = |at: usize, other: usize| at % 2 != other % 2;
@@ -96,7 +96,7 @@ fn a_network_that_was_cut_in_two_is_one_again() {
     };
     world.until("each half has lost the other", MINUTE, has_lost_other_half);
     world.run(10 * MINUTE);
-    (0..8).for_each(|at| world.side(at, 0));
+    (0..8).for_each(|at| world.move_to_side(at, 0));
     world.until("all see all again", 5 * MINUTE, |world| world.all_see(0..8, Status::Alive));
 }
 
@@ -104,11 +104,11 @@ fn a_network_that_was_cut_in_two_is_one_again() {
 fn a_network_that_was_cut_until_members_were_forgotten_is_one_again() {
     let mut world = World::new(13);
     cluster(&mut world, 4, |setup| setup.serf.reconnect_timeout = 10 * MINUTE);
-    (0..4).for_each(|at| world.side(at, at / 2));
+    (0..4).for_each(|at| world.move_to_side(at, at / 2));
     world.run(15 * MINUTE);
     assert_eq!(world.status(0, 2), None);
     assert_eq!(world.status(2, 0), None);
-    (0..4).for_each(|at| world.side(at, 0));
+    (0..4).for_each(|at| world.move_to_side(at, 0));
     world.until("all see all again", 6 * MINUTE, |world| world.all_see(0..4, Status::Alive));
 }
 
@@ -174,12 +174,12 @@ fn a_lost_event_arrives_when_the_seeds_are_joined_again() {
     });
     world.run(MINUTE);
 
-    world.side(1, 1);
+    world.move_to_side(1, 1);
     let client = world.client(0);
     world.client_send(0, client, b"\x82\xa7Command\xa5event\xa3Seq\x02\x82\xa4Name\xa6deploy\xa7Payload\xc0");
     world.run(Duration::from_secs(2));
 
-    world.side(1, 0);
+    world.move_to_side(1, 0);
     let has_event = |world: &World| world.hosts[1].log.iter().any(|line| line.contains("user-event: deploy"));
     world.until("it is heard", 10 * MINUTE, has_event);
 }
@@ -215,7 +215,7 @@ fn two_nodes_that_started_cut_off_find_the_others() {
     for at in [3, 4] {
         world.start(|_| {});
         world.kill(at);
-        world.side(at, 1);
+        world.move_to_side(at, 1);
     }
 
     for at in [3, 4] {
@@ -228,7 +228,7 @@ fn two_nodes_that_started_cut_off_find_the_others() {
     world.run(20 * MINUTE);
     assert_eq!(world.status(3, 0), None);
 
-    (3..5).for_each(|at| world.side(at, 0));
+    (3..5).for_each(|at| world.move_to_side(at, 0));
     world.until("all have all", 5 * MINUTE, |world| world.all_see(0..5, Status::Alive));
 
     // After that they make no further joins.
@@ -274,7 +274,7 @@ fn a_flood_of_garbage_changes_nothing_and_is_answered_by_nothing() {
             assert_eq!(
                 log_count,
                 4,
-                "plain, broken, of another key, of another cluster: {:?}",
+                "one line for each kind of packet (plain, broken, of another key, of another cluster): {:?}",
                 &world.hosts[0].log[lines..]
             );
         }
@@ -455,7 +455,7 @@ fn pipelined_requests_are_answered_in_order() {
     world.run(MINUTE);
 
     let received = world.client_received(0, client);
-    assert!(received.windows(4).filter(|window| window == b"\xa3Num").count() == 20_000);
+    assert_eq!(received.windows(4).filter(|window| window == b"\xa3Num").count(), 20_000);
     assert!(received.windows(12).any(|window| window == b"health_score"));
     assert!(received.windows(name(0).bytes().len()).any(|window| window == name(0).bytes()));
 }

@@ -33,10 +33,11 @@ fn runs(times: &Times, minute: i64) -> bool {
     let has = |set: u64, value: u32| set & (1 << value) != 0;
     let by_day = has(times.days, day);
     let by_weekday = has(times.weekdays, weekday);
+    let has_day = if times.either { by_day || by_weekday } else { by_day && by_weekday };
     has(times.minutes, (minute % 60) as u32)
         && has(times.hours, (minute / 60 % 24) as u32)
         && has(times.months, month)
-        && if times.either { by_day || by_weekday } else { by_day && by_weekday }
+        && has_day
 }
 
 /// The next time after `after`, found minute by minute. Across a clock change, a job with a fixed time also runs at
@@ -47,13 +48,17 @@ fn slow_next(times: &Times, after: i64, offset: &dyn Fn(i64) -> i64) -> Option<i
     let before = (after - 2 * DAY_SECS..=after).step_by(60).chain([after]);
     let mut highest = before.map(local).max().unwrap();
     let first = (after / 60 + 1) * 60;
-    (first..first + SEARCH_WINDOW_SECS).step_by(60).find(|at| {
-        let shown = local(*at);
+    for at in (first..first + SEARCH_WINDOW_SECS).step_by(60) {
+        let shown = local(at);
         // These minutes are reached for the first time: several after a jump forward, and none after a jump back.
-        let passed = highest + 1..=shown;
+        let mut passed = highest + 1..=shown;
+        let is_due = if times.follows_clock { runs(times, shown) } else { passed.any(|minute| runs(times, minute)) };
+        if is_due {
+            return Some(at);
+        }
         highest = highest.max(shown);
-        if times.follows_clock { runs(times, shown) } else { passed.into_iter().any(|minute| runs(times, minute)) }
-    })
+    }
+    None
 }
 
 /// A schedule of five cron fields. Most are due often enough to be affected by the clock change.

@@ -93,22 +93,25 @@ fn file() -> impl Strategy<Value = String> {
 /// Valid tables with a few errors: cut, or with a changed letter.
 fn corrupted() -> impl Strategy<Value = String> {
     let good = include_str!("../../data/golden/units-process.toml").to_owned();
-    (prop_oneof![Just(good), file()], vec((any::<Index>(), any::<Index>(), "\\PC?|[\\[\\]\"'\n\\\\=.{}\0]"), 1..6))
-        .prop_map(|(text, edits)| {
-            let mut letters: Vec<char> = text.chars().collect();
-            for (from, to, letter) in edits {
-                if letters.is_empty() {
-                    break;
-                }
-                let from = from.index(letters.len());
-                let to = to.index(letters.len());
-                match letter.chars().next() {
-                    Some(letter) => letters[from] = letter,
-                    None => drop(letters.drain(from.min(to)..from.max(to))),
-                }
+    let table = prop_oneof![Just(good), file()];
+    // An edit has two positions and a letter. Without a letter, it deletes the text between the positions.
+    let edit = (any::<Index>(), any::<Index>(), "\\PC?|[\\[\\]\"'\n\\\\=.{}\0]");
+
+    (table, vec(edit, 1..6)).prop_map(|(text, edits)| {
+        let mut letters: Vec<char> = text.chars().collect();
+        for (from, to, letter) in edits {
+            if letters.is_empty() {
+                break;
             }
-            letters.into_iter().collect()
-        })
+            let from = from.index(letters.len());
+            let to = to.index(letters.len());
+            match letter.chars().next() {
+                Some(letter) => letters[from] = letter,
+                None => drop(letters.drain(from.min(to)..from.max(to))),
+            }
+        }
+        letters.into_iter().collect()
+    })
 }
 
 /// Replays the lifetime that `RANDOM_NUMBERS` describes.

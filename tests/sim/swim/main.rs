@@ -259,7 +259,10 @@ fn repeat_runs(seed: u64, nodes: usize, scene: impl Fn(u64) -> Duration) -> [Dur
 
 /// Kills a node, and with `host` also its host. Measures the time until all nodes have detected it.
 fn killed(seed: u64, nodes: usize, host: bool) -> SceneResult {
-    let all = repeat_runs(seed, nodes, |seed| scenes::kill(seed, nodes, host)[1]);
+    let all = repeat_runs(seed, nodes, |seed| {
+        let [_, until_all_know] = scenes::kill(seed, nodes, host);
+        until_all_know
+    });
     let [median, least, most] = all.map(secs);
     let [median_secs, least_secs, most_secs] = all.map(|span| span.as_secs_f64());
     let text = format!("all know after {least} to {most}, mostly {median}");

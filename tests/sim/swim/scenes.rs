@@ -238,10 +238,16 @@ pub fn lose(seed: u64, nodes: usize, loss: f64, span: Duration, goes_on: bool) -
             Change::Failed => {
                 let before = last_failure.insert(line.subject, line.at);
                 // Failures of one member that are at most a minute apart count as one incident.
-                failures.incidents += usize::from(before.is_none_or(|before| line.at.since(before) > MINUTE));
+                if before.is_none_or(|before| line.at.since(before) > MINUTE) {
+                    failures.incidents += 1;
+                }
                 dead_since.insert(pair, line.at);
             }
-            Change::Joined => failures.spans.extend(dead_since.remove(&pair).map(|since| line.at.since(since))),
+            Change::Joined => {
+                if let Some(since) = dead_since.remove(&pair) {
+                    failures.spans.push(line.at.since(since));
+                }
+            }
             Change::Left | Change::Conflict | Change::Updated => panic!("{line:?}: no node did that"),
         }
     }
@@ -256,7 +262,7 @@ pub fn recover_under_loss(seed: u64, nodes: usize, loss: f64) -> Vec<Duration> {
     world.pass(Duration::from_secs(3));
 
     let victim = world.rng.below(nodes);
-    world.side(victim, 1);
+    world.move_to_side(victim, 1);
     world.cut = true;
     let all_consider_it_dead = |world: &World| {
         let failures = world.log.iter().filter(|line| (line.change, line.subject) == (Change::Failed, victim));
@@ -295,12 +301,14 @@ pub fn split(seed: u64, nodes: usize, span: Duration) -> Duration {
     world.pass(Duration::from_secs(2));
 
     let half = nodes / 2;
-    (0..nodes).for_each(|node| world.side(node, usize::from(node >= half)));
+    for node in half..nodes {
+        world.move_to_side(node, 1);
+    }
     world.cut = true;
     world.pass(span);
     let crosses_cut = |line: &LogEntry| (line.observer >= half) != (line.subject >= half);
     assert!(world.log.iter().all(crosses_cut), "only those of the other side fail");
-    assert_eq!(world.log.len(), 2 * half * (nodes - half), "and all of them do");
+    assert_eq!(world.log.len(), 2 * half * (nodes - half), "every member of the other side fails");
 
     world.log = Vec::new();
     world.cut = false;
@@ -327,7 +335,9 @@ pub fn outage_on_slow_uplinks(seed: u64, nodes: usize) -> f64 {
     world.pass(2 * MINUTE);
     let at_rest = rate(&mut world, 4 * MINUTE);
 
-    (0..nodes).for_each(|node| world.side(node, usize::from(home(node) == Some(0))));
+    for node in (0..nodes).filter(|node| home(*node) == Some(0)) {
+        world.move_to_side(node, 1);
+    }
     world.cut = true;
     world.pass(Duration::from_secs(45));
     world.cut = false;

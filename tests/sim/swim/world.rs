@@ -315,7 +315,7 @@ impl World {
     }
 
     /// Moves a node to a side of the network, for `cut`.
-    pub fn side(&mut self, node: usize, side: usize) {
+    pub fn move_to_side(&mut self, node: usize, side: usize) {
         self.nodes[node].side = side;
     }
 
@@ -405,10 +405,10 @@ impl World {
             SimEvent::Inject(event) => self.inject(node, event),
             SimEvent::Half { from, remote, answer } => {
                 let Node { swim, recorder, rng, .. } = &mut self.nodes[node];
-                let mine = (!answer).then(|| swim.local_state(remote.join, recorder));
+                let reply = if answer { None } else { Some(swim.local_state(remote.join, recorder)) };
                 swim.merge(at, remote, rng, recorder).expect("all are of one version");
-                if let Some(mine) = mine {
-                    self.send_half(node, from, mine, true);
+                if let Some(reply) = reply {
+                    self.send_half(node, from, reply, true);
                 }
                 self.perform(node);
             }
@@ -514,7 +514,10 @@ impl World {
 
     /// Passes a packet through the sender's uplink. Returns its time in the queue; `None` if it is dropped.
     fn enqueue(&mut self, node: usize, other: usize, bytes: usize) -> Option<Duration> {
-        self.uplinks.as_mut().map_or(Some(Duration::ZERO), |uplinks| uplinks.send(self.now, node, other, bytes))
+        match &mut self.uplinks {
+            Some(uplinks) => uplinks.send(self.now, node, other, bytes),
+            None => Some(Duration::ZERO),
+        }
     }
 
     /// Like [`World::enqueue`], for the two round trips of a ping on a stream: the handshake, and the ping itself.

@@ -236,7 +236,7 @@ impl Agent {
             .difference(known, self.reconciler.roster(), NAT_KEEPALIVE_SECS, members < 2, now.whole_seconds().unix())
             .operations;
         let twice = remaining.iter().find(|left| operations.iter().any(|done| done.key() == left.key()));
-        assert!(twice.is_none(), "what was done need not be done again: {twice:?}");
+        assert!(twice.is_none(), "a peer that was just changed needs another operation: {twice:?}");
     }
 }
 

@@ -59,7 +59,8 @@ impl Cluster {
     /// Sends a request to the gossip of the machine `at`.
     pub(super) fn call(&mut self, at: usize, purpose: Purpose, command: &str, fields: &mut [(&str, &dyn Pack)]) {
         let host = &self.world.hosts[at];
-        let link = (host.node.is_some() && host.exit.is_none()).then(|| self.world.client(at));
+        let is_gossip_up = host.node.is_some() && host.exit.is_none();
+        let link = if is_gossip_up { Some(self.world.client(at)) } else { None };
         self.agents[at].calls.push(Call { link, purpose });
         let mut out = Writer::new(Flavour::Rpc);
         out.fields(&mut [("Command", &command), ("Seq", &SEQ)]);

@@ -119,7 +119,8 @@ impl Cluster {
         for (at, start) in starts.into_iter().enumerate() {
             self.pass((began + start).since(self.world.now));
             let identity = self.identity();
-            self.start_new(identity, (at > 0).then(|| at.min(3)));
+            let seed_candidates = at.min(3);
+            self.start_new(identity, Some(seed_candidates));
         }
         self.settle(began)
     }
@@ -183,12 +184,12 @@ impl Cluster {
         disk.join = vec![address(near).ip().to_string()];
         disk.is_older = is_older;
         self.add_machine(disk, name(at), Vec::new());
-        self.world.side(at, self.world.hosts[near].side);
+        self.world.move_to_side(at, self.world.hosts[near].side);
         at
     }
 
     /// Changes the WireGuard port of a node.
-    pub fn announce(&mut self, at: usize, port: u16) {
+    pub fn change_port(&mut self, at: usize, port: u16) {
         self.agents[at].disk.own.port = port;
         self.restart_agent(at);
     }
@@ -207,7 +208,7 @@ impl Cluster {
     }
 
     /// Restarts a node.
-    pub fn back(&mut self, at: usize) {
+    pub fn restart(&mut self, at: usize) {
         self.start(at, Some(self.agents.len()));
     }
 
@@ -226,10 +227,10 @@ impl Cluster {
     /// Partitions the network in two for the time `span`.
     pub fn split(&mut self, span: Duration) -> Cost {
         self.reset_counters();
-        (0..self.agents.len()).for_each(|at| self.world.side(at, at % 2));
+        (0..self.agents.len()).for_each(|at| self.world.move_to_side(at, at % 2));
         self.pass(span);
         let began = self.world.now;
-        (0..self.agents.len()).for_each(|at| self.world.side(at, 0));
+        (0..self.agents.len()).for_each(|at| self.world.move_to_side(at, 0));
         self.settle(began)
     }
 
@@ -247,10 +248,10 @@ impl Cluster {
                 (1, true) => self.world.handle(at, Event::Leave),
                 (2, true) => {
                     let port = 1024 + self.rng.below(1000) as u16;
-                    self.announce(at, port);
+                    self.change_port(at, port);
                 }
-                (3, _) => self.world.side(at, 1),
-                (4, _) => self.world.side(at, 0),
+                (3, _) => self.world.move_to_side(at, 1),
+                (4, _) => self.world.move_to_side(at, 0),
                 (_, false) => self.start(at, Some(nodes)),
                 (_, true) => {}
             }
@@ -261,7 +262,7 @@ impl Cluster {
             self.pass(wait);
         }
         self.world.loss = 0;
-        (0..nodes).for_each(|at| self.world.side(at, 0));
+        (0..nodes).for_each(|at| self.world.move_to_side(at, 0));
         // After this time every node that has announced its leave has left.
         self.pass(MINUTE);
         for at in 0..nodes {
@@ -318,10 +319,10 @@ impl Cluster {
 
             // On half of the days, a copy of a node's disk runs on another machine.
             let copied = self.rng.below(nodes);
-            let copy = (self.rng.below(2) == 0).then(|| self.copy(homes[copied]));
+            let copy = if self.rng.below(2) == 0 { Some(self.copy(homes[copied])) } else { None };
             if let Some(copy) = copy {
                 // The copy is on the other side of the cut than its original.
-                self.world.side(copy, 1 - self.world.hosts[homes[copied]].side);
+                self.world.move_to_side(copy, 1 - self.world.hosts[homes[copied]].side);
             }
             self.rest(Duration::from_secs(1800 + 3600 * (hours as u64 - 1)));
 
@@ -358,7 +359,7 @@ impl Cluster {
             // Heals the partition, and removes the copy.
             self.pass(MINUTE);
             let began = self.world.now;
-            (0..self.agents.len()).for_each(|at| self.world.side(at, 0));
+            (0..self.agents.len()).for_each(|at| self.world.move_to_side(at, 0));
             longest = longest.max(self.settle(began).took);
             if let Some(copy) = copy {
                 self.world.handle(copy, Event::Leave);
@@ -375,7 +376,7 @@ impl Cluster {
             assert_eq!(self.keyrings().len(), 1, "all have the new key");
             assert_ne!(self.keyrings(), before, "all have the new key");
             self.rest(Duration::from_secs(3600 * (24 - hours.min(23)) as u64));
-            assert_eq!(self.first_error(), None, "and so it stays");
+            assert_eq!(self.first_error(), None, "an error has appeared during the quiet rest of the day");
         }
         longest
     }
@@ -401,7 +402,7 @@ impl Cluster {
         self.pass(delay);
         for other in hit {
             match fault {
-                Fault::Cut => self.world.side(*other, 1),
+                Fault::Cut => self.world.move_to_side(*other, 1),
                 Fault::Off => self.kill(*other),
             }
         }
@@ -445,8 +446,12 @@ impl Cluster {
         self.rest(MINUTE);
         let disk = self.agents[from].disk.copy(&name);
         self.add_machine(disk, name, Vec::new());
-        self.world.side(at, side);
-        self.copies.iter_mut().filter(|(_, of)| *of == from).for_each(|(_, of)| *of = at);
+        self.world.move_to_side(at, side);
+        for (_, original) in &mut self.copies {
+            if *original == from {
+                *original = at;
+            }
+        }
         at
     }
 
@@ -604,7 +609,7 @@ impl Cluster {
     /// Passes the current membership to an agent.
     fn send_members(&mut self, at: usize) {
         let Some(node) = &self.world.hosts[at].node else { return };
-        self.member_caches[at].follow(node.serf().members(), &mut self.parsed_tags);
+        self.member_caches[at].update(node.serf().members(), &mut self.parsed_tags);
         self.handle(at, reconciler::Event::Members(self.member_caches[at].members.clone()));
     }
 
@@ -622,7 +627,7 @@ impl Cluster {
         // endpoint.
         self.handshake();
         self.pass(Duration::from_secs(10));
-        assert_eq!(self.first_error(), None, "what is right stays right");
+        assert_eq!(self.first_error(), None, "an error has appeared after the cluster had converged");
         let sum = |count: fn(&Agent) -> usize| self.agents.iter().map(count).sum();
         Cost {
             took,

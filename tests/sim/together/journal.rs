@@ -53,8 +53,11 @@ impl Held {
             } else {
                 let body = serde_json::to_value(&entry.statement.body).expect("JSON");
                 // A summary restates old keys with the number 0. Its author has not chosen them.
-                let chosen = if body["key"]["number"] == 0 { None } else { body["key"]["key"].as_str() };
-                held.keys.extend(chosen.map(|key| (digest.to_string(), key.to_owned())));
+                if body["key"]["number"] != 0
+                    && let Some(key) = body["key"]["key"].as_str()
+                {
+                    held.keys.push((digest.to_string(), key.to_owned()));
+                }
                 held.joined.extend(body["join"]["node"].as_str().map(str::to_owned));
             }
         }

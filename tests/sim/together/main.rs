@@ -53,7 +53,7 @@ fn a_cluster_converges_and_each_change_touches_only_the_necessary_peers() {
 
     // Waits until all tunnels have a session.
     cluster.pass(KEEPALIVE);
-    let cost = cluster.change("it listens on another port", |cluster| cluster.announce(3, 4242));
+    let cost = cluster.change("it listens on another port", |cluster| cluster.change_port(3, 4242));
     // Packets arrive from the new port, and WireGuard changes the endpoint by itself.
     assert_eq!(cost.operations, 0, "nothing is written over a session that lives");
     assert_eq!(cost.dropped, 0, "nothing is written over a session that lives");
@@ -63,10 +63,10 @@ fn a_cluster_converges_and_each_change_touches_only_the_necessary_peers() {
     assert_eq!(cost.operations, 0, "its tunnels stay");
     figures.add("one is killed", cost);
 
-    let cost = cluster.change("it is back", |cluster| cluster.back(5));
+    let cost = cluster.change("it is back", |cluster| cluster.restart(5));
     // The device is unchanged: it belongs to the kernel and outlives the agent.
-    assert_eq!(cost.operations, 0, "it is as it was");
-    assert_eq!(cost.dropped, 0, "it is as it was");
+    assert_eq!(cost.operations, 0, "no peer is changed");
+    assert_eq!(cost.dropped, 0, "no peer is removed");
     figures.add("it is back", cost);
 
     let cost = cluster.change("it leaves", |cluster| cluster.leave(7));
@@ -100,11 +100,11 @@ fn many_nodes_forged_to_one_address_converge() {
 
         let cost = cluster.meet();
         assert!(cost.took <= Duration::from_secs(2), "{:?} after they met", cost.took);
-        assert_eq!(cluster.moved(), 2, "one of three stays");
+        assert_eq!(cluster.moved(), 2, "one of the three nodes keeps the address");
 
         let held = cluster.addresses();
         cluster.restart_all();
-        assert_eq!(cluster.addresses(), held, "and it stays so");
+        assert_eq!(cluster.addresses(), held, "a restart changes no address");
     }
 }
 

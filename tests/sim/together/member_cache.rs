@@ -19,7 +19,7 @@ pub struct MemberCache {
 impl MemberCache {
     /// Copies the current members from gossip. A member with an unchanged record is not parsed again, and members with
     /// the same tags share them.
-    pub fn follow<'a>(
+    pub fn update<'a>(
         &mut self,
         members: impl Iterator<Item = &'a serf::Member>,
         tags: &mut HashMap<Vec<u8>, Arc<Tags>>,

@@ -22,7 +22,7 @@ impl Cluster {
             _ if agent.disk.is_older => {}
             Action::Log(_, text) => self.add_to_journal(|| JournalEntry::Log(at, text)),
             Action::Store(stored) => {
-                if !host.writes() {
+                if !host.try_write() {
                     return Some(Event::Stored(Err("no space left on device".into())));
                 }
                 agent.disk.stored = Some((*stored).clone());
@@ -30,7 +30,7 @@ impl Cluster {
                 return Some(Event::Stored(Ok(())));
             }
             Action::StoreExpelled(all) => {
-                if host.writes() {
+                if host.try_write() {
                     agent.disk.expelled = all;
                     agent.files_changed = true;
                 }

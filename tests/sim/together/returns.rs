@@ -91,7 +91,10 @@ fn story(seed: u64, regression: Option<Regression>) -> Result<(), String> {
         let rng = &mut cluster.rng;
         // In three of four cases the server is away.
         let node = [server, server, server, HOME[rng.below(2)]][rng.below(4)];
-        let [rotates, home_reboots, moves] = [3, 4, 2].map(|one_in| node == server && rng.below(one_in) == 0);
+        let is_server = node == server;
+        let rotates = is_server && rng.below(3) == 0;
+        let home_reboots = is_server && rng.below(4) == 0;
+        let moves = is_server && rng.below(2) == 0;
         let is_orderly = rng.below(3) > 0;
         let minutes = [0, 1, 10][rng.below(3)];
         let absence = Absence { node, is_orderly, minutes, rotates, home_reboots, moves };
@@ -124,13 +127,13 @@ fn play(cluster: &mut Cluster, absence: &Absence) {
     cluster.rest(absence.minutes * MINUTE);
 
     // Every running node must miss exactly one member, last seen within a minute of the start of the absence.
-    for agent in cluster.agents.iter().filter(|agent| agent.is_running && cluster.regression.is_none()) {
-        let missing = agent.reconciler.sightings().missing();
-        let is_timely = |at: u64| (began..began + 60).contains(&at);
-        assert!(
-            matches!(missing, [one] if one.last_seen.map(UnixTime::secs).is_some_and(is_timely)),
-            "{absence:?} at {began}: {missing:?}"
-        );
+    if cluster.regression.is_none() {
+        for agent in cluster.agents.iter().filter(|agent| agent.is_running) {
+            let missing = agent.reconciler.sightings().missing();
+            let is_timely = |at: u64| (began..began + 60).contains(&at);
+            let [member] = missing else { panic!("{absence:?} at {began}: {missing:?}") };
+            assert!(member.last_seen.map(UnixTime::secs).is_some_and(is_timely), "{absence:?} at {began}: {missing:?}");
+        }
     }
 
     if absence.moves {

@@ -61,7 +61,8 @@ impl World {
 
         let members = self.all().filter_map(member).collect();
         let view = View { members, guests: self.guests.clone(), is_blind: own.script.is_blind };
-        self.tell_alerts(at, Event::View((!own.script.is_removed).then_some(view)));
+        let event = if own.script.is_removed { Event::View(None) } else { Event::View(Some(view)) };
+        self.tell_alerts(at, event);
     }
 
     /// Passes an event to the alerts of the machine `at`, and performs all actions that follow, on any machine.
@@ -72,7 +73,7 @@ impl World {
             agent.alerts.handle(Time::from_secs(self.now - system.booted), event);
             let deadline = agent.alerts.deadline().map(|at| system.booted + at.millis().div_ceil(1000));
             self.set(at, Timer::Alerts, deadline);
-            while let Some(action) = self.machines[at].parts().2.alerts.next_action() {
+            while let Some(action) = self.machines[at].agent_mut().alerts.next_action() {
                 events.extend(self.perform(at, action));
             }
         }
@@ -85,7 +86,9 @@ impl World {
             None if self.is_online(at) => Outcome::Delivered,
             None => Outcome::Failed("no route".to_owned()),
         };
-        self.inbox.messages += usize::from(matches!(action, Action::Send(..)));
+        if matches!(action, Action::Send(..)) {
+            self.inbox.messages += 1;
+        }
 
         let mut receiver = |name: &str| {
             let to = index(name);
@@ -131,7 +134,8 @@ impl World {
 
     fn summary(&self, at: usize) -> Box<Summary> {
         let script = &self.machines[at].script;
-        let config = (!script.ignores_polls || script.is_slow).then(SharedConfig::default);
+        let is_older_version = script.ignores_polls && !script.is_slow;
+        let config = if is_older_version { None } else { Some(SharedConfig::default()) };
         let summary = Summary { config, ..Summary::default() };
         Box::new(match script.health.clone() {
             Some(Health { problem, findings, .. }) => {

@@ -45,10 +45,9 @@ impl Build {
     /// The build whose checksum `file` names. The follower asks at each step, and the YAML parser would be too slow.
     fn named_in(file: &[u8]) -> Build {
         let text = String::from_utf8_lossy(file);
-        Build::of(
-            text.split_once("sha256")
-                .and_then(|(_, rest)| rest.split(|it: char| !it.is_ascii_hexdigit()).find_map(Checksum::parse)),
-        )
+        let Some((_, rest)) = text.split_once("sha256") else { return Build::default() };
+        let mut hex_words = rest.split(|it: char| !it.is_ascii_hexdigit());
+        Build::of(hex_words.find_map(Checksum::parse))
     }
 
     pub fn checksum(self) -> Checksum {
@@ -118,7 +117,8 @@ impl World {
     pub fn judge_build(&self, at: usize, build: Build) -> Result<(), Objection> {
         let servers = self.servers().filter(|server| *server != at && self.serves(*server, at));
         let oldest = servers.map(|server| self.machines[server].disk.k3s.last).min();
-        self.role(at).map_or(Ok(()), |role| build.judge(role, self.machines[at].disk.k3s.last, oldest))
+        let Some(role) = self.role(at) else { return Ok(()) };
+        build.judge(role, self.machines[at].disk.k3s.last, oldest)
     }
 
     /// Returns the check of a merged file, which runs before any download. It knows the version of a build only from
@@ -145,16 +145,16 @@ impl World {
 
     /// Runs the unit `k3s-binary` until it waits, or starts a slow action.
     pub fn keep_binary(&mut self, at: usize) {
-        let mut due = self.machines[at].running().1.binary.running.take();
+        let mut due = self.machines[at].system_mut().binary.running.take();
         let secs = loop {
             if let Some(action) = due {
                 let result = self.perform_for_binary(at, action);
-                let unit = &mut self.machines[at].running().1.binary;
+                let unit = &mut self.machines[at].system_mut().binary;
                 unit.keeper.record(action, result, Duration::from_secs(self.now - unit.began));
             }
 
             let facts = self.binary_facts(at);
-            let unit = &mut self.machines[at].running().1.binary;
+            let unit = &mut self.machines[at].system_mut().binary;
             let action = unit.keeper.next(&facts);
             unit.problem = unit.keeper.problem(&facts);
             unit.switch = unit.keeper.switch(&facts);
@@ -221,7 +221,8 @@ impl World {
                 store.selected = Some(binary);
                 system.must_restart = Some(Cause::Edit);
             }
-            Action::Drain | Action::Uncordon => system.must_uncordon = action == Action::Drain,
+            Action::Drain => system.must_uncordon = true,
+            Action::Uncordon => system.must_uncordon = false,
             Action::Restart => {
                 let cause = system.must_restart.take().expect("a selection");
                 self.restart_k3s(at, cause);

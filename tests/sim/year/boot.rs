@@ -32,8 +32,10 @@ impl World {
     /// The boot loader: starts the newest image that has a try left. The fallback is added if there is none.
     pub fn boot(&mut self, at: usize) {
         let disk = &mut self.machines[at].disk;
-        if disk.entries.iter().all(|entry| entry.tries_left == Some(0)) {
-            disk.entries.extend(disk.fallback.clone().map(|version| BootEntry { version, tries_left: None }));
+        if disk.entries.iter().all(|entry| entry.tries_left == Some(0))
+            && let Some(version) = disk.fallback.clone()
+        {
+            disk.entries.push(BootEntry { version, tries_left: None });
         }
         let bootable = disk.entries.iter_mut().filter(|entry| entry.tries_left != Some(0));
         let entry = bootable.max_by_key(|entry| entry.version.clone()).expect("an image");
@@ -68,7 +70,9 @@ impl World {
             Boot::Ordinary(status) => (status, None),
             Boot::Trial(mut trial) => {
                 trial.include_kubernetes();
-                disk.harm = trial.inherit(&version, disk.harm.clone()).or(disk.harm.take());
+                if let Some(harm) = trial.inherit(&version, disk.harm.clone()) {
+                    disk.harm = Some(harm);
+                }
                 (UpgradeStatus::OnTrial, Some(trial))
             }
             Boot::Uncounted => unreachable!("the disk can be written"),

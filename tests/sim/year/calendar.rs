@@ -64,6 +64,11 @@ pub enum Defect {
 /// A set of machines, with a bit for each.
 pub type Machines = u16;
 
+/// The set of the machines with these numbers.
+pub fn set_of(numbers: &[usize]) -> Machines {
+    numbers.iter().fold(0, |set, at| set | (1 << *at))
+}
+
 /// Whether the set `machines` has the machine `at`.
 pub fn includes(machines: Machines, at: usize) -> bool {
     machines >> at & 1 == 1
@@ -167,9 +172,11 @@ impl Calendar {
     /// server's disk in half of the years.
     pub fn year(seed: u64, shape: Shape) -> Calendar {
         let mut calendar = Calendar::weekly(seed, shape).with_releases(WEEKS);
-        calendar.latecomer = (calendar.size >= 3).then(|| (calendar.servers[0] + 1) % calendar.size);
+        if calendar.size >= 3 {
+            calendar.latecomer = Some((calendar.servers[0] + 1) % calendar.size);
+        }
         // One machine misses the owner's last edits and three releases, and returns weeks later.
-        let absent = Outage::Power(1 << calendar.rng.below(calendar.size));
+        let absent = Outage::Power(set_of(&[calendar.rng.below(calendar.size)]));
         calendar.add_outage(START + 2 * HOUR, 20 * DAY, absent);
         calendar.incidents.extend([3, 5].map(|hours| (START + hours * HOUR, Incident::Edit(Edit::Option))));
         for period in 1..WEEKS - CALM_PERIODS {
@@ -189,7 +196,10 @@ impl Calendar {
                 .extend([(fails, Incident::DiskFails(victim)), (fails + 9 * DAY, Incident::DiskDies(victim))]);
         }
         let expiry = START + 200 * DAY + calendar.below(150 * 24) * HOUR;
-        calendar.stuck_certificate = (shape == LARGE).then_some(((calendar.servers[0] + 3) % MACHINES, expiry));
+        if shape == LARGE {
+            let first_agent = (calendar.servers[0] + 3) % MACHINES;
+            calendar.stuck_certificate = Some((first_agent, expiry));
+        }
 
         for month in 1..11 {
             let time = calendar.next_calm(START + month * 30 * DAY);
@@ -267,7 +277,8 @@ impl Calendar {
 
     /// In a cluster of six or more, every fourth machine has the second architecture.
     pub fn architecture(&self, at: usize) -> Architecture {
-        ARCHITECTURES[usize::from(self.size >= 6 && at % 4 == 3)].into()
+        let [first, second] = ARCHITECTURES;
+        if self.size >= 6 && at % 4 == 3 { second.into() } else { first.into() }
     }
 
     pub fn everyone(&self) -> Machines {
@@ -307,12 +318,14 @@ impl Calendar {
     }
 
     fn add_random_outage(&mut self, time: u64, max_secs: u64) {
-        let one = 1 << self.rng.below(self.size);
-        let some = 1 + self.below(u64::from(self.everyone() - 1).max(1)) as Machines;
+        let one = set_of(&[self.rng.below(self.size)]);
+        // Any set of machines but the empty one and, unless there is only one machine, the full one.
+        let subsets = u64::from(self.everyone() - 1).max(1);
+        let some = 1 + self.below(subsets) as Machines;
         let outage = match self.below(9) {
             0 | 1 => Outage::Power(one),
             // The first machine is usually the coordinator.
-            2 => Outage::Power(1),
+            2 => Outage::Power(set_of(&[0])),
             3 => Outage::Power(some),
             4 => Outage::Power(self.everyone()),
             5 => Outage::Partition { machines: one, is_online: false },
@@ -331,7 +344,7 @@ impl Calendar {
         let at = self.rng.below(self.size);
         if self.below(8) == 0 {
             for crash in 0..5 {
-                self.add_outage(time + crash * 20 * MINUTE, 1, Outage::Power(1 << at));
+                self.add_outage(time + crash * 20 * MINUTE, 1, Outage::Power(set_of(&[at])));
             }
             return;
         }
@@ -386,7 +399,7 @@ impl Calendar {
         self.sleeper = Some(at);
         for period in periods {
             let start = START + period * self.period_secs + self.window_offset - HOUR;
-            self.add_outage(start, WINDOW_SECS + 2 * HOUR, Outage::Power(1 << at));
+            self.add_outage(start, WINDOW_SECS + 2 * HOUR, Outage::Power(set_of(&[at])));
         }
     }
 

@@ -22,7 +22,7 @@ use clusteros_init::upkeep::upgrade::window::OwnWindow;
 
 use crate::audit::Cause;
 use crate::binary::{self, Build};
-use crate::calendar::{Incident, Outage};
+use crate::calendar::{Incident, Outage, set_of};
 use crate::machine::{NAMES, index};
 use crate::owner::Values;
 use crate::script::Tear;
@@ -135,7 +135,9 @@ impl World {
             let (disk, system, agent) = self.machines[at].parts();
             let before = may_tear.then(|| (disk.history.clone(), system.config.clone()));
             let step = agent.follower.step(&facts, &mut disk.history, &mut system.config);
-            if before.is_some_and(|(history, state)| self.tear_write(at, &history, state)) {
+            if let Some((history, state)) = before
+                && self.tear_write(at, &history, state)
+            {
                 return;
             }
 
@@ -148,15 +150,17 @@ impl World {
                     let to = index(&name);
                     let chain = self.reaches(at, to).then(|| self.offered_chain(to).clone());
                     let script = &mut self.machines[to].script;
-                    script.forged_fetches += usize::from(chain.is_some() && chain == script.forged);
+                    if chain.is_some() && chain == script.forged {
+                        script.forged_fetches += 1;
+                    }
                     if let Some(chain) = &chain {
                         self.audit_arrival(at, &chain.file);
                     }
-                    self.machines[at].parts().2.follower.fetched(facts.now, &name, chain);
+                    self.machines[at].agent_mut().follower.fetched(facts.now, &name, chain);
                 }
                 Step::TakeLease(reason) => {
                     let result = self.take_lease(at, reason, Urgency::Owner);
-                    self.machines[at].parts().2.follower.leased(result);
+                    self.machines[at].agent_mut().follower.leased(result);
                 }
                 Step::ReleaseLease => {
                     self.release_lease(at, Reason::Settings);
@@ -164,7 +168,7 @@ impl World {
                 }
                 Step::Examine(only) => {
                     let examination = self.examine(at, only.as_ref());
-                    self.machines[at].parts().2.follower.examined(examination);
+                    self.machines[at].agent_mut().follower.examined(examination);
                 }
                 Step::Wait(until) => break until,
             }
@@ -174,9 +178,10 @@ impl World {
         if view != system.config_view {
             agent.answer = None;
         }
-        let news = (view.pending != system.config_view.pending).then(|| format!("has pending: {:?}", view.pending));
+        let is_news = view.pending != system.config_view.pending;
         system.config_view = view;
-        if let Some(text) = news {
+        if is_news {
+            let text = format!("has pending: {:?}", system.config_view.pending);
             self.log(NAMES[at], text);
         }
 
@@ -198,12 +203,12 @@ impl World {
         }
 
         machine.script.tear = None;
-        machine.running().1.config = state;
+        machine.system_mut().config = state;
         self.log(NAMES[at], format_args!("stores only its history: {tear:?}"));
         match tear {
             Tear::PowerCut => {
-                self.suffer(Incident::Begins(Outage::Power(1 << at)));
-                self.suffer(Incident::Ends(Outage::Power(1 << at)));
+                self.suffer(Incident::Begins(Outage::Power(set_of(&[at]))));
+                self.suffer(Incident::Ends(Outage::Power(set_of(&[at]))));
             }
             Tear::AgentCrash => {
                 self.stop_agent(at);
@@ -219,10 +224,10 @@ impl World {
 
     pub fn poll_config(&mut self, from: usize, to: usize, head: Option<Digest>) {
         self.config_polls += 1;
-        let report = self.reaches(from, to).then(|| self.answer_poll(from, to, head));
+        let report = if self.reaches(from, to) { Some(self.answer_poll(from, to, head)) } else { None };
 
         let uptime = self.uptime(from);
-        let agent = self.machines[from].parts().2;
+        let agent = self.machines[from].agent_mut();
         if report.is_none() {
             agent.named[to] = None;
         }
@@ -232,7 +237,7 @@ impl World {
     /// The answer of `to` to a poll. The program takes a step after each poll; the simulation skips the steps that
     /// would find nothing to do.
     fn answer_poll(&mut self, from: usize, to: usize, head: Option<Digest>) -> Report {
-        let agent = self.machines[to].parts().2;
+        let agent = self.machines[to].agent_mut();
         let report = agent.follower.report().clone();
         let is_news = head.is_none() || agent.named[from] != head;
         if is_news {

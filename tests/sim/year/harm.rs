@@ -52,7 +52,8 @@ impl World {
 
     /// The owner deletes the record.
     pub fn give_up_harm(&mut self, at: usize) {
-        if let Some(culprit) = self.machines[at].disk.harm.take().as_ref().and_then(Harm::culprit) {
+        let Some(harm) = self.machines[at].disk.harm.take() else { return };
+        if let Some(culprit) = harm.culprit() {
             self.bar(at, culprit.clone());
         }
     }

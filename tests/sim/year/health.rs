@@ -68,16 +68,21 @@ impl World {
         all.extend(disk.soak.as_ref().and_then(|soak| soak.finding(&system.version, None, UnixTime::from_secs(now))));
         all.extend(disk.harm.as_ref().and_then(Harm::finding));
         all.extend(self.clocks(at).finding());
-        all.extend(machine.agent.iter().flat_map(|agent| &agent.look).flat_map(|look| look.findings.clone()));
+        if let Some(agent) = &machine.agent
+            && let Some(look) = &agent.look
+        {
+            all.extend(look.findings.clone());
+        }
         all.into_iter().collect()
     }
 
     /// The findings that can fail [`Check::NoErrorBut`]. The whole list would be too slow for each poll of a trial.
     fn errors(&self, at: usize) -> Findings {
-        let drops_units = self.shows(at, Flaw::DroppedUnits);
-        let left_out =
-            drops_units.then(|| Finding::error(Kind::Config, "units.d", "units.d is left out", "correct it"));
-        self.file_systems(at).iter().flat_map(FileSystem::findings).chain(left_out).collect()
+        let mut all = Vec::from_iter(self.file_systems(at).iter().flat_map(FileSystem::findings));
+        if self.shows(at, Flaw::DroppedUnits) {
+            all.push(Finding::error(Kind::Config, "units.d", "units.d is left out", "correct it"));
+        }
+        all.into_iter().collect()
     }
 
     /// Runs all checks of a trial, or `only` these.
@@ -148,7 +153,7 @@ impl World {
 
         let inspected = self.look_at_workloads(at);
         let health = Health::new(&self.findings(at), Some(inspected));
-        self.machines[at].parts().2.answer = Some((self.now, health.clone()));
+        self.machines[at].agent_mut().answer = Some((self.now, health.clone()));
         self.run_smartctl(at);
         health
     }
@@ -182,7 +187,8 @@ impl World {
         let backup = UnitStatus { schedule: Some("* * * * *".to_owned()), ..backup };
 
         // Each month's images have another name for this unit.
-        let month = (self.releases[&machine.system().version].1 - START) / (30 * DAY);
+        let (_, published) = self.releases[&machine.system().version];
+        let month = (published - START) / (30 * DAY);
         let helper = unit_status(&format!("helper-{month}"), [(Up, booted)]);
 
         let mut units = vec![agent, ssh, helper, self.k3s_unit(at)];
@@ -204,6 +210,7 @@ impl World {
     fn service(&self, at: usize, name: &str, crashes: bool) -> UnitStatus {
         let booted = self.machines[at].system().booted;
         let restarts = if crashes { (self.now - booted) / RUN_SECS } else { 0 };
+        // The history has the last three runs, without the backoff before the first of them.
         let starts = (restarts.saturating_sub(2)..=restarts).map(|run| booted + run * RUN_SECS);
         let history = starts.flat_map(|time| [(Backoff, time), (Starting, time), (Up, time)]).skip(1);
         UnitStatus { restarts: restarts as u32, ..unit_status(name, history) }

@@ -101,20 +101,22 @@ impl World {
 
         let now = self.clock(at);
         let reads_channel = self.reads_channel(at);
-        let version =
-            self.machines[at].script.offered.as_ref().or(self.releases.keys().next_back()).expect("a release").clone();
+        let version = match &self.machines[at].script.offered {
+            Some(offered) => offered.clone(),
+            None => self.releases.keys().next_back().expect("a release").clone(),
+        };
         let listing = |name: &str| Listing {
             claim: Claim { architecture: name.into(), version: version.clone() },
             file: name.into(),
         };
         let disk = &mut self.machines[at].disk;
-        let listings = if reads_channel {
-            Ok(ARCHITECTURES.map(listing).to_vec())
+        let wanted = if reads_channel {
+            disk.scheduler.wanted(ARCHITECTURES.map(listing).to_vec(), &disk.ledger)
         } else {
             Err(PollError::Unavailable("no route".to_owned()))
         };
-        let wanted = listings.and_then(|listings| disk.scheduler.wanted(listings, &disk.ledger));
-        disk.scheduler.polled(now, &disk.ledger, wanted.map(|all| all.into_iter().map(|it| it.claim).collect()));
+        let claims = wanted.map(|listings| listings.into_iter().map(|it| it.claim).collect());
+        disk.scheduler.polled(now, &disk.ledger, claims);
     }
 
     pub fn member_states(&mut self, at: usize, run: &str) -> Vec<(String, MemberState)> {
@@ -162,12 +164,12 @@ impl World {
             turn.files.iter().map(|it| (it.version.to_string(), it.architecture.to_string())).unzip();
         let (coordinator, action) =
             Coordinator::start(turn.plan.clone(), versions, urls, turn.excused.clone(), Duration::from_secs(self.now));
-        self.machines[at].parts().2.rollout = Some(Rollout { run, turn, coordinator, action });
+        self.machines[at].agent_mut().rollout = Some(Rollout { run, turn, coordinator, action });
         self.after(at, Timer::Rollout, 1..3);
     }
 
     pub fn coordinate(&mut self, at: usize) {
-        let rollout = self.machines[at].parts().2.rollout.as_ref().expect("a rollout");
+        let rollout = self.machines[at].agent_mut().rollout.as_ref().expect("a rollout");
         let run = rollout.run.clone();
         let version = rollout.turn.attempt.version.clone();
         let answer = match rollout.action.clone() {
@@ -180,7 +182,7 @@ impl World {
             }
             Action::Drain(_) | Action::Uncordon => unreachable!("every machine drains itself"),
         };
-        let rollout = self.machines[at].parts().2.rollout.as_mut().expect("a rollout");
+        let rollout = self.machines[at].agent_mut().rollout.as_mut().expect("a rollout");
         rollout.action = rollout.coordinator.handle(Duration::from_secs(self.now), Event::Answer(answer.map(Box::new)));
         self.after(at, Timer::Rollout, 2..5);
     }

@@ -79,7 +79,8 @@ impl World {
     }
 
     pub fn k3s_option(&self, at: usize) -> i64 {
-        self.machines[at].system().active.values.options[usize::from(self.machines[at].is_server)]
+        let [of_agents, of_servers] = self.machines[at].system().active.values.options;
+        if self.machines[at].is_server { of_servers } else { of_agents }
     }
 
     pub fn is_k3s_crashing(&self, at: usize) -> bool {
@@ -119,7 +120,8 @@ impl World {
 
     /// Whether it is a running agent that is not Ready, and each server that it sees refuses a connection.
     pub fn lacks_api(&self, at: usize) -> bool {
-        let is_down = |server: usize| !self.sees(at, server) || !self.is_k3s_up(server) && self.has_tunnel(at, server);
+        let refuses = |server: usize| !self.is_k3s_up(server) && self.has_tunnel(at, server);
+        let is_down = |server: usize| !self.sees(at, server) || refuses(server);
         let machine = &self.machines[at];
         self.role(at) == Some(Role::Agent)
             && machine.system.is_some()
@@ -153,7 +155,7 @@ impl World {
         self.audit_quorum(at, cause);
         self.audit.machines[at].restarts.push(self.now);
         self.machines[at].is_restarting |= self.is_ready(at);
-        self.machines[at].running().1.k3s = Process::Starting;
+        self.machines[at].system_mut().k3s = Process::Starting;
         self.after(at, Timer::K3sStart, 20..90);
     }
 
@@ -171,7 +173,7 @@ impl World {
         let process = if works { Process::Up } else { Process::Crashing };
         self.log(NAMES[at], format_args!("k3s 1.{}.{} is {process:?}", build.minor, build.patch));
         self.machines[at].is_restarting = false;
-        self.machines[at].running().1.k3s = process;
+        self.machines[at].system_mut().k3s = process;
 
         let is_stuck = self.calendar.stuck_certificate.is_some_and(|(stuck, _)| stuck == at);
         if works && !is_stuck && self.certificate_expiry(at) < self.now + 90 * DAY {

@@ -27,7 +27,7 @@ impl Members for Reach<'_> {
 
     fn with_register<T>(&mut self, change: impl FnOnce(&mut Register, Time) -> T) -> T {
         let uptime = Time::from_secs(self.world.uptime(self.at));
-        change(&mut self.world.machines[self.at].running().1.register, uptime)
+        change(&mut self.world.machines[self.at].system_mut().register, uptime)
     }
 
     fn ask(&mut self, member: &str, request: &Request) -> Option<Answer> {

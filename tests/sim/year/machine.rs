@@ -146,6 +146,15 @@ impl Machine {
         self.system.as_ref().expect("a running machine")
     }
 
+    pub fn system_mut(&mut self) -> &mut System {
+        self.system.as_mut().expect("a running machine")
+    }
+
+    pub fn agent_mut(&mut self) -> &mut Agent {
+        let (.., agent) = self.parts();
+        agent
+    }
+
     /// The parts of a machine that is running.
     pub fn running(&mut self) -> (&mut Disk, &mut System) {
         (&mut self.disk, self.system.as_mut().expect("a running machine"))

@@ -91,7 +91,8 @@ impl World {
             is_usable && machine.script.forged.is_none() && machine.disk.history.chain().links.len() == self.edits.len()
         };
         let fit = Vec::from_iter(self.all().filter(is_fit));
-        if let Some(&at) = fit.get(self.rng.below(fit.len().max(1))) {
+        let index = self.rng.below(fit.len().max(1));
+        if let Some(&at) = fit.get(index) {
             self.edit_on(at, edit);
         }
     }
@@ -125,7 +126,7 @@ impl World {
 
     /// The values after an edit, and whether they are wrong.
     fn edited(&self, edit: Edit) -> (Values, bool) {
-        let base = self.edits.iter().rfind(|it| !it.is_wrong || edit == Edit::Keys);
+        let base = if edit == Edit::Keys { self.edits.last() } else { self.edits.iter().rfind(|it| !it.is_wrong) };
         let old = base.map(|it| it.values.clone()).unwrap_or_default();
 
         let serial = self.edits.len() as u8 + 1;
@@ -139,7 +140,8 @@ impl World {
             Edit::Firewall | Edit::Unconfirmed => (Values { ports, ..old }, false),
             Edit::Option => (Values { options: [option; 2], ..old }, false),
             Edit::Patch => (Values { build: build(0, false), ..old }, false),
-            Edit::Minor => (Values { build: build(is_current.into(), false), ..old }, false),
+            Edit::Minor if is_current => (Values { build: build(1, false), ..old }, false),
+            Edit::Minor => (Values { build: build(0, false), ..old }, false),
             Edit::Everything => (Values { ports, options: [option; 2], build: build(0, false) }, false),
             Edit::Typo => (old, true),
             Edit::ClosedSsh => (Values { ports: vec![80, 443], ..old }, true),
@@ -179,7 +181,9 @@ impl World {
         let state = &mut system.config;
 
         let draft = Draft::new(file.as_bytes(), history, state, &system.config_view, &CLUSTER)?;
-        Lockout::by_shared(file, history, state).map_or(Ok(()), |lockout| Err(lockout.advice()))?;
+        if let Some(lockout) = Lockout::by_shared(file, history, state) {
+            return Err(lockout.advice().to_owned());
+        }
         judge(file.as_bytes())?;
 
         draft.submit(sign(draft.statement.clone(), signer), history, state, &CLUSTER, deadline)?;

@@ -81,7 +81,8 @@ impl World {
     }
 
     pub fn gather_evidence(&mut self, at: usize) {
-        let Some(verdict) = self.unproven(at).map(|it| it.assess(Some(&self.observe_pods(at)))) else { return };
+        let Some(expectation) = self.unproven(at) else { return };
+        let verdict = expectation.assess(Some(&self.observe_pods(at)));
         let (disk, _, agent) = self.machines[at].parts();
         if verdict.proves(&mut agent.evidence, Time::from_secs(self.now)) {
             disk.baseline.as_mut().expect("a baseline").kubernetes = None;
@@ -89,14 +90,14 @@ impl World {
     }
 
     pub fn begin_install(&mut self, at: usize, run: String, version: Version) {
-        self.machines[at].parts().2.install = Some((run, version));
+        self.machines[at].agent_mut().install = Some((run, version));
         self.set(at, Timer::Abandon, None);
         self.after(at, Timer::Install, 30..120);
     }
 
     /// The coordinator and the version of a machine's last install.
     fn last_install(&mut self, at: usize) -> (usize, Version) {
-        let (run, version) = self.machines[at].parts().2.install.as_ref().expect("an install");
+        let (run, version) = self.machines[at].agent_mut().install.as_ref().expect("an install");
         (index(coordinator(run)), version.clone())
     }
 
@@ -119,8 +120,8 @@ impl World {
         let own_units = Some(if self.shows(at, Flaw::DroppedUnits) { OwnUnits::default() } else { OWN_UNITS.clone() });
         let baseline = Baseline { kubernetes, own_units, ..Baseline::new(version.to_string(), checks, 1) };
         let (disk, system, agent) = self.machines[at].parts();
-        disk.soak =
-            (!self.is_attended || self.orders_soak).then(|| Soak::installed(version.clone(), disk.soak.as_ref()));
+        let must_soak = !self.is_attended || self.orders_soak;
+        disk.soak = if must_soak { Some(Soak::installed(version.clone(), disk.soak.as_ref())) } else { None };
         disk.fallback = None;
         let before = disk.entries.clone();
         disk.entries.retain(|entry| is_retained(&before, &system.version, &entry.version));
@@ -159,12 +160,13 @@ impl World {
             self.discard_image(at);
             return self.end_turn(at, Err(cause.into()));
         }
-        self.machines[at].parts().2.participant.finish(Phase::Refused(cause.to_owned()));
+        self.machines[at].agent_mut().participant.finish(Phase::Refused(cause.to_owned()));
     }
 
     pub fn abandon_image(&mut self, at: usize) {
         let (.., agent) = self.machines[at].parts();
-        if agent.install.as_ref().is_some_and(|(run, _)| agent.participant.abandon(run)) {
+        let Some((run, _)) = &agent.install else { return };
+        if agent.participant.abandon(run) {
             self.discard_image(at);
         }
     }

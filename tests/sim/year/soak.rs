@@ -98,7 +98,8 @@ impl World {
     /// Ends the soak if another machine has already soaked the same image, as the agent does.
     pub fn end_needless_soak(&mut self, at: usize) {
         let (disk, _, agent) = self.machines[at].parts();
-        if agent.is_first || !disk.soak.as_ref().is_some_and(|soak| matches!(soak.stage, Stage::Running { .. })) {
+        let is_soaking = disk.soak.as_ref().is_some_and(|soak| matches!(soak.stage, Stage::Running { .. }));
+        if agent.is_first || !is_soaking {
             return;
         }
 

@@ -39,12 +39,12 @@ impl World {
     /// Lets the first working server check the workloads. Returns the kinds of findings that this machine has checked.
     pub fn look_at_workloads(&mut self, at: usize) -> Vec<Kind> {
         if self.servers().find(|server| self.is_ready(*server)) != Some(at) {
-            self.machines[at].parts().2.look = None;
+            self.machines[at].agent_mut().look = None;
             return Vec::new();
         }
 
         let apps = Vec::from_iter(self.all().map(|of| self.app(of)));
-        let look = &mut self.machines[at].parts().2.look;
+        let look = &mut self.machines[at].agent_mut().look;
         if look.as_ref().is_none_or(|look| look.apps != apps) {
             *look = Some(Look { findings: judge(&apps, self.now).expect("the objects of the API"), apps });
         }

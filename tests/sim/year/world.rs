@@ -165,7 +165,9 @@ impl World {
 
         while self.now < end {
             let timers = self.timers[self.all()].as_flattened();
-            let due = timers.iter().copied().min().unwrap_or(NEVER).min(self.audit.due).min(end);
+            let next_timer = timers.iter().copied().min().unwrap_or(NEVER);
+            let next_audit_or_end = self.audit.due.min(end);
+            let due = next_timer.min(next_audit_or_end);
             let events = self.events.len();
             if let Some((time, incident)) = self.calendar.incidents.pop_if(|(time, _)| *time <= due) {
                 self.now = time;
@@ -197,8 +199,9 @@ impl World {
 
     /// Makes a timer expire after a random number of seconds, unless it is already due earlier.
     pub fn after(&mut self, at: usize, timer: Timer, secs: Range<u64>) {
-        let time = &mut self.timers[at][timer as usize];
-        *time = (*time).min(self.now + secs.start + self.rng.next() % (secs.end - secs.start));
+        let delay = secs.start + self.rng.next() % (secs.end - secs.start);
+        let due = &mut self.timers[at][timer as usize];
+        *due = (*due).min(self.now + delay);
     }
 
     pub fn stop_agent(&mut self, at: usize) {

@@ -35,7 +35,7 @@ fn a_silent_agent_with_two_addresses_loses_no_packets() {
     let [one, other] = [10, 11].map(|number| sites.server(number));
     sites.add_card(other, 1, false);
     sites.run(20_000);
-    sites.nodes[other].is_released = true;
+    sites.nodes[other].skips_path_messages = true;
     assert_eq!(sites.lost_ms(other, one, 60_000), 0);
 }
 
@@ -94,10 +94,13 @@ fn a_late_tunnel_to_the_server_connects_the_other_home_at_once() {
         sites.run(blocked_ms);
 
         sites.network.blocked.clear();
-        let is_direct = (0..60).any(|_| {
+        for _ in 0..60 {
             sites.run(500);
-            sites.next_hop(late, server) == Some(server)
-        });
+            if sites.next_hop(late, server) == Some(server) {
+                break;
+            }
+        }
+        let is_direct = sites.next_hop(late, server) == Some(server);
         sites.run(1_000);
         assert!(is_direct, "{blocked_ms}");
         assert!(sites.reaches(late, other), "{blocked_ms}");

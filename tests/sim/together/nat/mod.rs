@@ -1,8 +1,8 @@
 //! The choice of paths among nodes behind routers with NAT.
 //!
 //! A *server* has a public address, and a *home* is a group of nodes behind one router. A *released* node runs a
-//! version from before the paths, so it neither sends nor answers their messages. The tests also set `is_released` to
-//! silence an agent for a while.
+//! version from before the paths, so it neither sends nor answers their messages. The tests also set
+//! `skips_path_messages` to silence an agent for a while.
 
 mod addresses;
 mod congestion;
@@ -187,9 +187,9 @@ fn a_relay_whose_agent_is_slow_loses_no_packets() {
     sites.server(11);
     sites.run(20_000);
     for _ in 0..10 {
-        sites.nodes[server].is_released = true;
+        sites.nodes[server].skips_path_messages = true;
         assert_eq!(sites.lost_ms(one, other, 700), 0);
-        sites.nodes[server].is_released = false;
+        sites.nodes[server].skips_path_messages = false;
         assert_eq!(sites.lost_ms(one, other, 1_100), 0);
         assert_eq!(sites.next_hop(one, other), Some(server));
     }
@@ -271,7 +271,7 @@ fn a_second_address_is_no_nat_and_gossip_does_not_depend_on_its_tunnel() {
 fn gossip_keeps_its_detour_to_a_silent_agent_behind_nat() {
     let (mut sites, [server, one, other]) = two_homes(Nat::RandomPorts);
     assert_eq!(sites.public_address(one), Some([203, 0, 113, 1].into()));
-    sites.nodes[one].is_released = true;
+    sites.nodes[one].skips_path_messages = true;
     sites.run(30_000);
     assert!([server, other].iter().all(|from| sites.nodes[*from].detours.contains(&name(one).to_string())));
 }

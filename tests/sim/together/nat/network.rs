@@ -66,10 +66,13 @@ impl Uplink {
     /// Queues a packet, and returns its delay; `None` if it is dropped.
     pub fn send(&mut self, now_ms: u64, bytes: usize) -> Option<u64> {
         self.offered_bytes += bytes;
-        let Some(rate) = self.bytes_per_ms else { return (!self.is_down).then_some(0) };
+        if self.is_down {
+            return None;
+        }
+        let Some(rate) = self.bytes_per_ms else { return Some(0) };
 
         let delay_ms = (self.idle_at_ms - now_ms as f64).max(0.0) + bytes as f64 / rate;
-        if self.is_down || delay_ms > self.queue_ms {
+        if delay_ms > self.queue_ms {
             return None;
         }
         self.idle_at_ms = now_ms as f64 + delay_ms;
@@ -250,7 +253,8 @@ impl Network {
         }
 
         self.peer(to, self.hosts[from].device.public_key?)?.endpoint = Some(source);
-        self.datagram(to, WIREGUARD_PORT, source, HANDSHAKE_BYTES).map(|_| to)
+        self.datagram(to, WIREGUARD_PORT, source, HANDSHAKE_BYTES)?;
+        Some(to)
     }
 
     fn peer(&mut self, at: usize, key: WgKey) -> Option<&mut ObservedPeer> {
@@ -273,8 +277,9 @@ impl Network {
         let (host, source) = match find(&self.hosts, home, to.ip()) {
             Some(neighbour) => (neighbour, inner),
             None => {
-                let source = home.map_or(inner, |router| self.translate(router, inner, to));
+                let mut source = inner;
                 if let Some(router) = home {
+                    source = self.translate(router, inner, to);
                     self.delay_ms += self.routers[router].uplink.send(self.now_ms, FRAME_BYTES + bytes)?;
                 }
                 // No router sends a packet from inside back inside.

@@ -56,8 +56,8 @@ pub struct Sites {
 
 pub struct Node {
     agent: Agent,
-    /// Whether it is of a version without paths, which neither sends nor answers their messages.
-    pub is_released: bool,
+    /// Whether its agent neither sends nor answers path messages: it is stalled, or of a version without paths.
+    pub skips_path_messages: bool,
     /// Whether it announces the tag for direct requests.
     has_tag: bool,
     /// The names of the members that its gossip reaches through the mesh.
@@ -190,7 +190,7 @@ impl Sites {
 
     /// Replaces the agent of a node by one of a released version, which lacks the tag for direct requests.
     pub fn roll_back(&mut self, at: usize) {
-        self.nodes[at].is_released = true;
+        self.nodes[at].skips_path_messages = true;
         self.nodes[at].has_tag = false;
         self.show_members();
     }
@@ -220,9 +220,9 @@ impl Sites {
 
     /// Whether packets pass in both directions.
     pub fn reaches(&mut self, one: usize, other: usize) -> bool {
-        let passed =
-            [(one, other), (other, one)].map(|(from, to)| self.network.send(from, self.mesh(to), 0) == Some(to));
-        passed == [true; 2]
+        let passes_forth = self.network.send(one, self.mesh(other), 0) == Some(other);
+        let passes_back = self.network.send(other, self.mesh(one), 0) == Some(one);
+        passes_forth && passes_back
     }
 
     /// The pairs of running nodes between which packets do not pass.
@@ -298,7 +298,7 @@ impl Sites {
         });
         self.nodes.push(Node {
             agent,
-            is_released: false,
+            skips_path_messages: false,
             has_tag: true,
             detours: Vec::new(),
             announced,
@@ -333,14 +333,14 @@ impl Sites {
                 self.handle(at, Event::Wake);
             }
             let is_due = |node: &Node| {
-                !node.is_released && node.agent.reconciler.path_deadline().is_some_and(|at| at.millis() <= now_ms)
+                !node.skips_path_messages
+                    && node.agent.reconciler.path_deadline().is_some_and(|at| at.millis() <= now_ms)
             };
-            for ticks in 0.. {
-                if !is_due(&self.nodes[at]) {
-                    break;
-                }
+            let mut ticks = 0;
+            while is_due(&self.nodes[at]) {
                 assert!(ticks < 5, "node {at} is in a busy loop");
                 self.handle(at, Event::PathTimer);
+                ticks += 1;
             }
             self.network.keep_alive(at);
         }
@@ -356,7 +356,9 @@ impl Sites {
     fn show_members(&mut self) {
         let tags = |node: &Node| {
             let mut tags = node.agent.reconciler.tags().clone();
-            tags.retain(|name, _| node.has_tag || name != membership::TAG);
+            if !node.has_tag {
+                tags.remove(membership::TAG);
+            }
             Arc::new(tags)
         };
         let member = |(at, node): (usize, &Node)| Member {
@@ -372,7 +374,7 @@ impl Sites {
     }
 
     fn handle(&mut self, at: usize, event: Event) {
-        let is_ignored = self.nodes[at].is_released && matches!(event, Event::PathMessage(..));
+        let is_ignored = self.nodes[at].skips_path_messages && matches!(event, Event::PathMessage(..));
         let mut event = if is_ignored { None } else { Some(event) };
         while self.network.hosts[at].is_on {
             let now = self.now();

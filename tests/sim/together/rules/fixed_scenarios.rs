@@ -28,40 +28,42 @@ fn await_notice(scenario: &mut Scenario, at: usize, limit: Duration) -> Outcome 
     })
 }
 
+/// Lets node 0 expel or rotate, while `victim` crashes after this many crash `points`. Returns whether the victim has
+/// got that far.
+fn change_with_crash(scenario: &mut Scenario, expels: bool, victim: usize, points: usize) -> Outcome<bool> {
+    scenario.steal(3, false);
+    scenario.record_step(format!("n{victim} will crash after {points} crash points"));
+    scenario.cluster.world.hosts[victim].crash_in = Some(points);
+    let is_recorded = if expels { scenario.expel(0, 3)? } else { scenario.rotate(0)? };
+
+    scenario.pass(3 * SECOND)?;
+    let has_crashed = !scenario.is_up(victim);
+    scenario.repair();
+
+    if is_recorded {
+        // The owner does not repeat a command that was acknowledged.
+        let is_old = |scenario: &Scenario| (0..3).any(|at| scenario.key(at) == scenario.used[0]);
+        scenario.within(3, MINUTE, |scenario| is_old(scenario).then(|| "the old key is in use".to_owned()))?;
+    }
+
+    scenario.await_one_key(&[0, 1, 2])?;
+    scenario.conclude()?;
+    Ok(has_crashed)
+}
+
 #[test]
 fn a_change_survives_a_crash_before_and_after_every_write() {
     let seed = seed();
     // Node 0 expels or rotates, and the node `victim` crashes.
     for (expels, victim) in [(true, 0), (true, 1), (false, 0), (false, 1)] {
-        // Runs the scenario with a crash after this many crash points. Returns whether the victim got that far.
-        let crashes = |points: &usize| {
-            let script = |scenario: &mut Scenario| {
-                scenario.steal(3, false);
-                scenario.record_step(format!("n{victim} will crash after {points} crash points"));
-                scenario.cluster.world.hosts[victim].crash_in = Some(*points);
-                let is_recorded = if expels { scenario.expel(0, 3)? } else { scenario.rotate(0)? };
-
-                scenario.pass(3 * SECOND)?;
-                let has_crashed = !scenario.is_up(victim);
-                scenario.repair();
-
-                if is_recorded {
-                    // The owner does not repeat a command that was acknowledged.
-                    let is_old = |scenario: &Scenario| (0..3).any(|at| scenario.key(at) == scenario.used[0]);
-                    scenario
-                        .within(3, MINUTE, |scenario| is_old(scenario).then(|| "the old key is in use".to_owned()))?;
-                }
-
-                scenario.await_one_key(&[0, 1, 2])?;
-                scenario.conclude().map(|()| has_crashed)
-            };
-            Scenario::run(seed, 4, script).unwrap()
-        };
+        let mut crash_points = 0;
+        while Scenario::run(seed, 4, |scenario| change_with_crash(scenario, expels, victim, crash_points)).unwrap() {
+            crash_points += 1;
+        }
 
         // Every node writes the statements, gossip's keyring and the settled key, and for an expulsion also its list of
         // expelled nodes. Each write has two crash points.
-        let writes = 3 + usize::from(expels);
-        let crash_points = (0..).take_while(crashes).count();
+        let writes = if expels { 4 } else { 3 };
         assert!(crash_points >= 2 * writes);
     }
 }
@@ -132,9 +134,8 @@ fn a_node_that_gossip_has_forgotten_can_be_expelled() {
         scenario.repair();
         scenario.pass(20 * SECOND)?;
 
-        assert!(
-            scenario.cluster.world.hosts[0].node.as_ref().is_some_and(|node| node.serf().member(&name(3)).is_none())
-        );
+        let gossip = scenario.cluster.world.hosts[0].node.as_ref().expect("it runs");
+        assert!(gossip.serf().member(&name(3)).is_none());
         assert!(scenario.expel(0, 3)?);
 
         scenario.boot(3);

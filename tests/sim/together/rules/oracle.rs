@@ -81,13 +81,22 @@ impl Scenario {
         }
         let datagrams = self.cluster.world.tap.replace(Vec::new()).unwrap_or_default();
         for thief in 0..self.thieves.len() {
-            let readable = datagrams.iter().filter(|(_, bytes)| self.thieves[thief].read_datagram(bytes));
-            let senders: BTreeSet<usize> = readable.map(|(at, _)| *at).collect();
+            let mut senders = BTreeSet::new();
+            for (sender, bytes) in &datagrams {
+                let is_readable = self.thieves[thief].read_datagram(bytes);
+                if is_readable {
+                    senders.insert(*sender);
+                }
+            }
             self.thieves[thief].review(&self.cluster);
             senders.into_iter().try_for_each(|at| self.check_status(at, thief))?;
         }
         self.check_secrecy()?;
-        self.keepers.clone().into_iter().try_for_each(|at| self.check_tunnels(at).and(self.check_members(at)))
+        for at in self.keepers.clone() {
+            self.check_tunnels(at)?;
+            self.check_members(at)?;
+        }
+        Ok(())
     }
 
     /// Records the statements of a machine. The first machine to hold a statement is its author.

@@ -53,8 +53,8 @@ fn story_with_losses(seed: u64, regression: Option<Regression>) -> Outcome {
 #[test]
 fn the_rules_hold_in_stories_with_damaged_files_and_ephemeral_nodes() {
     let seeds = (seed()..).take(number("LOSS_RUNS", 6));
-    let violations = seeds.filter_map(|seed| story_with_losses(seed, None).err());
-    assert_eq!(violations.inspect(|violation| eprintln!("{violation:?}")).count(), 0);
+    let violations = Vec::from_iter(seeds.filter_map(|seed| story_with_losses(seed, None).err()));
+    assert!(violations.is_empty(), "{violations:?}");
 }
 
 #[test]
@@ -86,7 +86,9 @@ impl<'a> RandomScenario<'a> {
         // With more than three nodes, one or two are stolen.
         let thieves = if scenario.keepers.len() > 3 { 1 + rng.below(2) } else { 1 };
         for _ in 0..thieves {
-            scenario.steal(scenario.keepers[rng.below(scenario.keepers.len())], rng.below(2) == 0);
+            let stolen = scenario.keepers[rng.below(scenario.keepers.len())];
+            let is_deaf = rng.below(2) == 0;
+            scenario.steal(stolen, is_deaf);
         }
         let mut commanders = scenario.keepers.clone();
         let target = commanders.pop().expect("two nodes are kept");
@@ -237,7 +239,9 @@ impl<'a> RandomScenario<'a> {
         let keeper = self.keeper();
         // The thief prefers a node that does not know of its expulsion yet.
         let unaware = self.scenario.keepers.iter().copied().filter(|at| !self.scenario.oracle.knows_cut(*at, 0));
-        let victim = self.pick(&unaware.chain([keeper]).collect::<Vec<_>>());
+        let mut candidates = Vec::from_iter(unaware);
+        candidates.push(keeper);
+        let victim = self.pick(&candidates);
         match (self.rng.below(9), self.planted_key.clone()) {
             (0 | 1, _) if machines.len() < MAX_THIEF_MACHINES => drop(self.scenario.take_fresh_identity(victim)),
             (0..=2, _) => self.scenario.approach(at, victim),

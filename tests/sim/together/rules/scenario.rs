@@ -179,10 +179,13 @@ impl Scenario {
 
         let keepers = self.keepers.clone();
         self.within(3, MINUTE, |scenario| {
+            if let Some(obstacle) = scenario.key_obstacle(&keepers) {
+                return Some(obstacle);
+            }
             let knows_expulsions =
                 |at: &usize| (0..scenario.thieves.len()).all(|thief| scenario.oracle.knows_cut(*at, thief));
-            let uninformed = keepers.iter().find(|at| !knows_expulsions(at));
-            scenario.key_obstacle(&keepers).or(uninformed.map(|at| format!("n{at} has not heard of an expulsion")))
+            let uninformed = keepers.iter().find(|at| !knows_expulsions(at))?;
+            Some(format!("n{uninformed} has not heard of an expulsion"))
         })?;
 
         for index in 0..self.newcomers.len() {

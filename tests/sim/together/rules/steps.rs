@@ -21,7 +21,8 @@ impl Scenario {
         let reply = self.cluster.command(at, command);
         let outcome = reply.as_ref().map(|reply| reply.outcome.as_ref().map(drop));
         self.record_step(format!("n{at} {what}: {outcome:?}"));
-        self.observe().map(|()| reply)
+        self.observe()?;
+        Ok(reply)
     }
 
     /// Makes `at` rotate the key. Returns whether it has recorded that.
@@ -108,11 +109,12 @@ impl Scenario {
         let held = Held::of(&stored.ledger());
         let current = self.used.iter().position(|key| *key == stored.key).unwrap_or(0);
         let earlier = &self.used[..current];
-        let known: Vec<&Secret> = earlier.iter().filter(|key| **key == self.used[0] || held.names(key)).collect();
-        let Some(key) = known.get(self.cluster.rng.below(known.len())).map(|key| (*key).clone()) else {
-            return Ok(());
-        };
-        match self.configure(at, &key) {
+        let known: Vec<Secret> =
+            earlier.iter().filter(|key| **key == self.used[0] || held.names(key)).cloned().collect();
+        let index = self.cluster.rng.below(known.len());
+        let Some(key) = known.get(index) else { return Ok(()) };
+
+        match self.configure(at, key) {
             Configured::Older => Ok(()),
             Configured::New | Configured::Back => Err(Violation::of(7, format!("n{at} takes an older key"))),
         }
@@ -141,7 +143,7 @@ impl Scenario {
 
     /// Moves these machines to a side of the network. All begin on side 0.
     pub fn partition(&mut self, machines: &[usize], side: usize) {
-        machines.iter().for_each(|at| self.cluster.world.side(*at, side));
+        machines.iter().for_each(|at| self.cluster.world.move_to_side(*at, side));
         self.record_step(format!("{machines:?} are on side {side}"));
     }
 
@@ -149,7 +151,7 @@ impl Scenario {
     pub fn repair(&mut self) {
         self.cluster.world.loss = 0;
         for at in 0..self.cluster.agents.len() {
-            self.cluster.world.side(at, 0);
+            self.cluster.world.move_to_side(at, 0);
             let host = &mut self.cluster.world.hosts[at];
             host.disk_full = false;
             host.crash_in = None;
@@ -172,8 +174,8 @@ impl Scenario {
     pub fn take_fresh_identity(&mut self, near: usize) -> usize {
         let wanted = self.key(near);
         let stolen_keys = &self.thieves[0].stolen_keys;
-        let (random, _) =
-            stolen_keys.values().nth(self.cluster.rng.below(stolen_keys.len())).expect("the thief has a key");
+        let index = self.cluster.rng.below(stolen_keys.len());
+        let (random, _) = stolen_keys.values().nth(index).expect("the thief has a key");
         let knows_wanted = stolen_keys.values().any(|(key, _)| *key == wanted);
         let key = if knows_wanted { wanted } else { random.clone() };
         let at = self.cluster.add(&key, near, false);
@@ -185,7 +187,7 @@ impl Scenario {
 
     /// The machine `at` moves to the side of the node `other`, and joins it.
     pub fn approach(&mut self, at: usize, other: usize) {
-        self.cluster.world.side(at, self.cluster.world.hosts[other].side);
+        self.cluster.world.move_to_side(at, self.cluster.world.hosts[other].side);
         self.cluster.join(at, address(other).to_string());
         self.record_step(format!("n{at} joins n{other}"));
     }

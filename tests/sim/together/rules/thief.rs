@@ -96,8 +96,9 @@ impl Thief {
             Ok(SerfMessage::Relay(relay)) => self.read_serf(&relay.message),
             Ok(SerfMessage::KeyRequest(request)) => self.keep(&request.key, "a request of Serf"),
             Ok(SerfMessage::KeyResponse(response)) => {
-                let texts = response.keys.into_iter().flatten().chain([response.primary]);
-                for key in texts.filter_map(|text| Key::from_base64(&text.to_string()).ok()) {
+                let mut texts = Vec::from_iter(response.keys.into_iter().flatten());
+                texts.push(response.primary);
+                for key in texts.into_iter().filter_map(|text| Key::from_base64(&text.to_string()).ok()) {
                     self.keep(key.bytes(), "a response of Serf");
                 }
             }

@@ -94,8 +94,9 @@ impl World {
     pub(super) fn audit_changes(&mut self, network: &Network) {
         let is_troubled = |at: usize| {
             let machine = &self.machines[at];
+            let is_failed_server = machine.is_server && !self.is_ready(at) && !machine.is_restarting;
             machine.flaw.is_some()
-                || machine.is_server && !self.is_ready(at) && !machine.is_restarting
+                || is_failed_server
                 || self.is_service_crashing(at)
                 || self.has(at, Defect::BlockedPort)
                 || self.has_unwritable_disk(at)
@@ -111,11 +112,12 @@ impl World {
                 self.audit.changes.apart[at][other].record(!is_near, self.now);
             }
 
+            let is_up_but_not_ready = self.is_k3s_up(at) && !includes(network.ready, at);
             let fails_check = self.machines[at].flaw.is_some()
                 || !self.is_online(at)
                 || self.is_service_crashing(at)
                 || self.has_unwritable_disk(at)
-                || self.is_k3s_up(at) && !includes(network.ready, at);
+                || is_up_but_not_ready;
             self.audit.changes.must_go_back[at].record(fails_check, self.now);
         }
         self.follow_trials(network);
@@ -132,8 +134,13 @@ impl World {
     /// The bad changes that the machine `at` runs now.
     fn bad_changes(&self, at: usize) -> Vec<Bad> {
         let machine = &self.machines[at];
-        let fails = |image: &&Version| self.flaw_of(at, image).is_some_and(|(_, secs)| secs < SOAK_SECS);
-        let mut all = Vec::from_iter(machine.image.as_ref().filter(fails).cloned().map(Bad::Image));
+        let mut all = Vec::new();
+        if let Some(image) = &machine.image
+            && let Some((_, shows_after_secs)) = self.flaw_of(at, image)
+            && shows_after_secs < SOAK_SECS
+        {
+            all.push(Bad::Image(image.clone()));
+        }
 
         // Without a valid certificate no k3s works, so none fails a trial.
         if self.now < self.certificate_expiry(at) {
@@ -154,12 +161,12 @@ impl World {
         let Changes { victims, apart, .. } = &mut self.audit.changes;
         for (_, trials) in victims.iter_mut().filter(|(bad, _)| !matches!(bad, Bad::Image(_))) {
             for (&at, trial) in trials {
-                let near_since = |time| select(all.clone(), |other| !apart[at][other].is_since(time));
+                let near_since = |time| select(all.clone(), |other| !apart[at][other].was_true_since(time));
                 trial.grantors &= network.running;
-                if !trial.running.is_since(now) {
+                if !trial.running.was_true_since(now) {
                     trial.grantors &= !near_since(now);
                 }
-                if !trial.is_interrupted && !trial.running.is_since(now - MAX_DELAY_SECS) {
+                if !trial.is_interrupted && !trial.running.was_true_since(now - MAX_DELAY_SECS) {
                     trial.informed |= near_since(now - MAX_DELAY_SECS);
                 }
             }
@@ -171,7 +178,7 @@ impl World {
         let changes = &mut self.audit.changes;
         changes.must_go_back[at].record(true, self.now);
         for trial in changes.victims.values_mut().filter_map(|trials| trials.get_mut(&at)) {
-            trial.is_interrupted |= trial.running.is_since(self.now - VERDICT_SECS);
+            trial.is_interrupted |= trial.running.was_true_since(self.now - VERDICT_SECS);
         }
     }
 
@@ -184,7 +191,7 @@ impl World {
         let now = self.now;
         let name = NAMES[at];
         let is_edit = !matches!(bad, Bad::Image(_));
-        let grantors = select(self.all(), |it| !self.audit.changes.apart[at][it].is_since(now - MAX_AGE_SECS));
+        let grantors = select(self.all(), |it| !self.audit.changes.apart[at][it].was_true_since(now - MAX_AGE_SECS));
         let Changes { victims, apart, .. } = &mut self.audit.changes;
         let trials = victims.entry(bad.clone()).or_default();
 
@@ -197,10 +204,11 @@ impl World {
 
         for (&other, first) in trials.iter().filter(|(other, _)| **other != at) {
             let is_leased = includes(first.grantors, at) && now < first.began + LEASE_SECS;
-            let is_hidden = apart[at][other].is_since(now - SWITCH_SECS) && !includes(first.informed, at) && !is_leased;
+            let is_hidden =
+                apart[at][other].was_true_since(now - SWITCH_SECS) && !includes(first.informed, at) && !is_leased;
             // A machine that is unable to switch to a k3s holds up the others for only an hour.
             let has_yielded =
-                matches!(bad, Bad::Binary(_)) && first.is_interrupted && !first.running.is_since(now - HOUR);
+                matches!(bad, Bad::Binary(_)) && first.is_interrupted && !first.running.was_true_since(now - HOUR);
             assert!(is_edit, "{bad:?} spreads from {} to {name}", NAMES[other]);
             assert!(is_hidden || has_yielded, "{bad:?} spreads from {} to {name}", NAMES[other]);
         }
@@ -274,7 +282,7 @@ impl World {
 
         let changes = &self.audit.changes;
         let lately = self.now - MAX_AGE_SECS;
-        let is_overdue = !changes.spare.is_since(self.now - 30 * DAY);
+        let is_overdue = !changes.spare.was_true_since(self.now - 30 * DAY);
         let is_allowed = match cause {
             _ if servers == 1 => true,
             Cause::Upgrade => is_overdue || self.is_attended,
@@ -283,7 +291,7 @@ impl World {
             _ if servers == 2 => true,
             Cause::Edit => false,
             Cause::Renewal => self.certificate_expiry(at) <= self.now + 14 * DAY,
-            Cause::WayBack => changes.must_go_back[at].is_since(lately),
+            Cause::WayBack => changes.must_go_back[at].was_true_since(lately),
         };
         assert!(!costs_quorum || is_allowed, "{} costs etcd its quorum: {cause:?}", NAMES[at]);
     }
@@ -327,13 +335,14 @@ impl World {
 
         let lately = self.now - HOUR;
         let known = &self.edits[..=changes.arrived[at].expect("an edit")];
-        let has_cause = known.iter().rev().take(3).any(|edit| edit.is_wrong || changes.trouble.is_since(edit.time));
+        let has_cause =
+            known.iter().rev().take(3).any(|edit| edit.is_wrong || changes.trouble.was_true_since(edit.time));
         match news {
             News::Recovery => {
                 known.last().is_some_and(|edit| !edit.is_wrong || edit.time >= lately)
-                    || changes.trouble.is_since(lately)
+                    || changes.trouble.was_true_since(lately)
             }
-            _ => has_cause && record.had(Matter::Delay, lately) || record.away.is_since(lately),
+            _ => (has_cause && record.had(Matter::Delay, lately)) || record.away.was_true_since(lately),
         }
     }
 }

@@ -18,7 +18,7 @@ impl Last {
     }
 
     /// Whether the condition has been true at any moment since `time`.
-    pub fn is_since(self, time: u64) -> bool {
+    pub fn was_true_since(self, time: u64) -> bool {
         self.0 >= time
     }
 }

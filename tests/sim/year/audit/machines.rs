@@ -94,7 +94,7 @@ pub struct Record {
 impl Record {
     /// Whether the machine has had this fault since `time`.
     pub fn had(&self, matter: Matter, time: u64) -> bool {
-        self.faults[matter as usize].present.is_since(time)
+        self.faults[matter as usize].present.was_true_since(time)
     }
 
     /// Whether it has been unable to do its job since `time`.
@@ -105,7 +105,7 @@ impl Record {
 
     /// Whether it has run since `time`.
     pub fn was_back(&self, time: u64) -> bool {
-        self.faults[Matter::Missing as usize].absent.is_since(time)
+        self.faults[Matter::Missing as usize].absent.was_true_since(time)
     }
 
     /// A mute ends the fault without a post, and it is new again afterwards.
@@ -188,10 +188,10 @@ impl World {
         match matter {
             Matter::Missing => Truth {
                 // A machine is back for its own side of a partition, which may have reported that.
-                is_absent: system.is_some() || machine.is_restarting && !is_parted,
+                is_absent: system.is_some() || (machine.is_restarting && !is_parted),
                 is_excusable: self.calendar.is_storm || is_parted,
                 witnesses: network.senders & if system.is_some() { !network.links[at] } else { network.all },
-                ..plain(is_parted || system.is_none() && !machine.is_restarting)
+                ..plain(is_parted || (system.is_none() && !machine.is_restarting))
             },
             Matter::BlockedPort if system.is_some() => {
                 Truth { witnesses: network.senders, ..defect(Defect::BlockedPort) }
@@ -253,20 +253,22 @@ impl World {
             return Some(true);
         }
 
-        let matter = MATTERS.iter().find(|(_, known, part)| known == kind && key.contains(part))?.0;
-        let at = index(if matter == Matter::Workload { key.split_once("app-")?.1 } else { node });
+        let &(matter, ..) = MATTERS.iter().find(|(_, known, part)| known == kind && key.contains(part))?;
+        let name: &str = if matter == Matter::Workload { key.split_once("app-")?.1 } else { node };
+        let at = index(name);
         let now = self.now;
         let apart = select(self.all(), |other| !self.reaches(sender, other));
-        let recently = now - if matter == Matter::Workload { MAX_DELAY_SECS } else { MAX_AGE_SECS };
+        let max_age_secs = if matter == Matter::Workload { MAX_DELAY_SECS } else { MAX_AGE_SECS };
+        let recently = now - max_age_secs;
 
         // A sender that cannot poll reports the last state that it saw.
         let record = &mut self.audit.machines[at];
         let is_shared = matter == Matter::NotReady && item.subject.node.is_empty();
         let is_unseen = match matter {
-            _ if is_shared => self.audit.without_api[sender].is_since(recently),
+            _ if is_shared => self.audit.without_api[sender].was_true_since(recently),
             Matter::Missing => false,
-            Matter::Workload => self.audit.without_api[sender].is_since(recently),
-            _ => record.away.is_since(recently),
+            Matter::Workload => self.audit.without_api[sender].was_true_since(recently),
+            _ => record.away.was_true_since(recently),
         };
         let is_muted = matter == Matter::FullDisk && record.muted_since.is_some_and(|it| now > it + MAX_DELAY_SECS);
         // One planned restart is no fault, but a trial with its rollback has up to four.
@@ -275,10 +277,10 @@ impl World {
             matter == Matter::NotReady && third_last_restart.is_some_and(|time| *time > now - 30 * MINUTE);
         let fault = if is_shared { &mut self.audit.servers } else { &mut record.faults[matter as usize] };
         let is_true = match news {
-            News::Fault => fault.present.is_since(recently),
-            News::Flapping => fault.present.is_since(now - 15 * MINUTE) || keeps_restarting,
-            News::Recovery => fault.absent.is_since(if is_unseen { fault.told_at } else { recently }),
-            News::Reminder => fault.present.is_since(recently) || is_unseen,
+            News::Fault => fault.present.was_true_since(recently),
+            News::Flapping => fault.present.was_true_since(now - 15 * MINUTE) || keeps_restarting,
+            News::Recovery => fault.absent.was_true_since(if is_unseen { fault.told_at } else { recently }),
+            News::Reminder => fault.present.was_true_since(recently) || is_unseen,
             News::Event => false,
         };
 

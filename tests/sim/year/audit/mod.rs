@@ -125,7 +125,8 @@ impl World {
         }
 
         self.audit.parted.record(network.sides[0] != network.all, now);
-        assert!(self.audit.heartbeat.age(network.senders != 0, now) <= MAX_SILENCE_SECS, "the heartbeat has stopped");
+        let silence_secs = self.audit.heartbeat.age(network.senders != 0, now);
+        assert!(silence_secs <= MAX_SILENCE_SECS, "the heartbeat has stopped");
 
         for at in self.all() {
             self.audit.without_api[at].record(!includes(network.reaching_api, at), now);
@@ -138,10 +139,8 @@ impl World {
 
     /// Checks that a heartbeat is in time, and restarts the clock for the next one.
     pub fn audit_heartbeat(&mut self) {
-        assert!(
-            self.audit.heartbeat.age(!self.audit.skips_alerts, self.now) <= MAX_SILENCE_SECS,
-            "the heartbeat is late"
-        );
+        let silence_secs = self.audit.heartbeat.age(!self.audit.skips_alerts, self.now);
+        assert!(silence_secs <= MAX_SILENCE_SECS, "the heartbeat is late");
         self.audit.heartbeat = Debt::default();
         self.audit.heartbeat.age(true, self.now);
     }
@@ -156,13 +155,13 @@ impl World {
         let now = self.now;
         let audit = &mut self.audit;
 
-        let was_cut_off = audit.machines[sender].offline.is_since(now - HOUR)
+        let was_cut_off = audit.machines[sender].offline.was_true_since(now - HOUR)
             && audit.machines.iter().any(|record| record.had(Matter::Missing, now - MAX_AGE_SECS));
         assert!(!post.items.is_empty() || was_cut_off, "the sender was not cut off");
 
         if post.items.iter().any(|item| item.news == News::Reminder) {
             let may_not_know =
-                audit.disturbed >= audit.reminded || audit.parted.is_since(audit.reminded - MAX_AGE_SECS);
+                audit.disturbed >= audit.reminded || audit.parted.was_true_since(audit.reminded - MAX_AGE_SECS);
             assert!(now + MAX_DELAY_SECS >= audit.reminded + DAY || may_not_know, "two reminders in one day");
             audit.reminded = now;
         }
@@ -177,7 +176,7 @@ impl World {
 
     /// Checks that the machines have caught up in the last periods, which have had no new fault.
     pub fn audit_calm(&self) {
-        let good = self.releases.iter().rfind(|(_, (quality, _))| *quality == Quality::Good).expect("a release").0;
+        let (good, _) = self.releases.iter().rfind(|(_, (quality, _))| *quality == Quality::Good).expect("a release");
         // A storm is too short for the upgrade of servers without a spare.
         let must_wait = self.calendar.is_storm && self.calendar.servers.len() == 2;
 

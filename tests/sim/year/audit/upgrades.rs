@@ -54,7 +54,8 @@ impl Upgrades {
     /// Checks the posts at the end of a run. `is_complete`: no machine has died, so the last rollout must be done.
     pub fn check_end(&self, is_complete: bool) {
         assert!(!self.blockage.is_told, "the end of a blockage is not reported");
-        assert_eq!(self.done.last() == self.tried.keys().next_back(), is_complete, "the result of the last rollout");
+        let is_last_posted_as_done = self.done.last() == self.tried.keys().next_back();
+        assert_eq!(is_last_posted_as_done, is_complete, "the result of the last rollout");
     }
 }
 
@@ -96,7 +97,7 @@ impl World {
         let machine = &self.machines[at];
         let record = &self.audit.machines[at];
         let has = |matter| record.had(matter, self.now);
-        // An agent with a lasting fault of its own holds up only a rollout in which it was the last.
+        // An agent with a lasting fault holds up the newest rollout only if the last turn was its own.
         let is_last = || self.audit.upgrades.last_turns.values().next_back().is_some_and(|(last, _)| *last == at);
         let is_lasting = machine.disk.is_dead || has(Matter::Certificate);
 
@@ -133,21 +134,21 @@ impl World {
                 let images = self.machines.iter().map(|machine| &machine.image);
                 let lags = images.max() > Some(&self.machines[index(name)].image);
                 let has_had_turn = upgrades.turns[index(name)] + MAX_RECOVERY_DELAY_SECS >= now || self.is_attended;
-                news == News::Recovery || lags || has_had_turn || records[at].away.is_since(now - HOUR)
+                news == News::Recovery || lags || has_had_turn || records[at].away.was_true_since(now - HOUR)
             }
             (news, Kind::Upgrade, ["blocked"]) => {
                 upgrades.blockage.tell(news, sender, apart, now);
                 match news {
                     News::Recovery => !self.is_still_blocked(at, &item.text),
                     // The rollout goes on only in its next window.
-                    News::Reminder => upgrades.blockage.is_told || records[at].away.is_since(now - HOUR),
+                    News::Reminder => upgrades.blockage.is_told || records[at].away.was_true_since(now - HOUR),
                     // Without its channel a keeper can neither post a blockage nor end it.
-                    _ if records[at].offline.is_since(now - MAX_DELAY_SECS) => self
+                    _ if records[at].offline.was_true_since(now - MAX_DELAY_SECS) => self
                         .releases
                         .values()
                         .nth_back(1)
-                        .is_some_and(|(_, published)| upgrades.blockage.present.is_since(*published)),
-                    _ => upgrades.blockage.present.is_since(now - 30 * MINUTE),
+                        .is_some_and(|(_, published)| upgrades.blockage.present.was_true_since(*published)),
+                    _ => upgrades.blockage.present.was_true_since(now - 30 * MINUTE),
                 }
             }
             (news, Kind::Upgrade, ["channel"]) => {
@@ -155,9 +156,9 @@ impl World {
                 let record = &records[at];
                 let lately = now - MAX_RECOVERY_DELAY_SECS;
                 match news {
-                    News::Recovery => self.is_online(at) || record.away.is_since(now),
-                    News::Reminder => record.offline.is_since(lately) || record.away.is_since(lately),
-                    _ => record.offline.is_since(now - MAX_DELAY_SECS),
+                    News::Recovery => self.is_online(at) || record.away.was_true_since(now),
+                    News::Reminder => record.offline.was_true_since(lately) || record.away.was_true_since(lately),
+                    _ => record.offline.was_true_since(now - MAX_DELAY_SECS),
                 }
             }
             (news, Kind::Upgrade, ["replaced"]) => {
@@ -181,12 +182,13 @@ impl World {
         let has_moved = upgrades.last_turns.values().any(|(_, began)| *began >= since)
             || upgrades.rollbacks.keys().any(|(_, failed)| *failed >= release);
         // A machine that has stood in for a keeper forgets what it has seen.
-        let is_deputy = keeper >= 2 && records[..keeper].iter().any(|record| record.away.is_since(since));
-        if has_moved || is_deputy || upgrades.blockage.absent.is_since(since) {
+        let is_deputy = keeper >= 2 && records[..keeper].iter().any(|record| record.away.was_true_since(since));
+        if has_moved || is_deputy || upgrades.blockage.absent.was_true_since(since) {
             return false;
         }
 
-        let is_behind = |at: usize| !records[at].away.is_since(since) && self.machines[at].system().version < release;
+        let is_behind =
+            |at: usize| !records[at].away.was_true_since(since) && self.machines[at].system().version < release;
         let awaited = text.split_once(" has not come back").map(|(name, _)| &records[index(name)]);
         self.all().any(is_behind) && awaited.is_none_or(|record| !record.was_back(since))
     }
@@ -235,13 +237,13 @@ impl World {
 
     /// Whether a machine has left a release, and lacks something that such a release may have broken.
     pub(super) fn may_be_harmed(&self, at: usize) -> bool {
-        let is_troubled = self.audit.changes.trouble.is_since(self.now - MINUTE) || !self.is_ready(at);
+        let is_troubled = self.audit.changes.trouble.was_true_since(self.now - MINUTE) || !self.is_ready(at);
         is_troubled && (self.audit.upgrades.rollbacks.keys().any(|(it, _)| *it == at) || self.may_have_failed(at))
     }
 
     /// Whether there has been another fault since a machine's last upgrade began, which could have failed that upgrade.
     pub(super) fn may_have_failed(&self, at: usize) -> bool {
-        self.audit.changes.trouble.is_since(self.audit.upgrades.turns[at])
+        self.audit.changes.trouble.was_true_since(self.audit.upgrades.turns[at])
     }
 
     /// Checks a boot into another image.

@@ -81,7 +81,7 @@ fn a_broken_minor_version_stays_on_one_server() {
 fn two_servers_wait_for_the_third() {
     for edit in [Edit::Option, Edit::Patch] {
         let mut world = cluster((4, 3));
-        world.cut_power(1);
+        world.cut_power(&[0]);
         world.edit(edit);
         assert_eq!(world.followers(), vec![3]);
         assert_eq!(world.notices(&Kind::SharedConfig), vec!["blocked"; 2]);
@@ -99,8 +99,8 @@ fn a_server_that_dies_during_the_drain_of_another_postpones_the_switch() {
     world.suffer(Incident::Edit(Edit::Patch));
     world.pass_until(|world| draining(world).is_some());
 
-    let other_server = usize::from(draining(&world) == Some(0));
-    world.cut_power(1 << other_server);
+    let other_server = if draining(&world) == Some(0) { 1 } else { 0 };
+    world.cut_power(&[other_server]);
     world.pass(HOUR);
     assert_eq!(world.followers(), Vec::<usize>::new());
 
@@ -115,7 +115,7 @@ fn a_power_cut_of_the_server_stops_no_good_option_on_an_agent() {
     world.suffer(Incident::Edit(Edit::Option));
     world.pass_until(|world| (1..3).any(|at| world.k3s_option(at) != 0));
 
-    world.cut_power(1);
+    world.cut_power(&[0]);
     world.pass(30 * MINUTE);
     world.end_outages();
     world.pass(HOUR);
@@ -125,7 +125,7 @@ fn a_power_cut_of_the_server_stops_no_good_option_on_an_agent() {
 #[test]
 fn a_machine_that_was_off_rolls_back_an_option_that_breaks_its_k3s() {
     let mut world = cluster((2, 1));
-    world.cut_power(2);
+    world.cut_power(&[1]);
     world.edit(Edit::WrongAgentOption);
     world.end_outages();
     world.pass(HOUR);
@@ -141,11 +141,12 @@ fn an_interrupted_trial_is_repeated_by_the_same_machine_in_spite_of_new_keys() {
             let mut world = cluster((3, 3));
             let first = world.begin_wrong_edit(edit);
             if has_power_cut {
-                world.cut_power(1 << first);
+                world.cut_power(&[first]);
                 world.end_outages();
             }
 
-            world.edit_on((first + usize::from(has_power_cut)) % 3, Edit::Keys);
+            let editor = if has_power_cut { (first + 1) % 3 } else { first };
+            world.edit_on(editor, Edit::Keys);
             world.pass(HOUR);
             assert_eq!(world.victims(), 1, "{edit:?}");
             assert_eq!(world.notices(&Kind::Rollback), vec!["stopped"], "{edit:?}");
@@ -157,7 +158,7 @@ fn an_interrupted_trial_is_repeated_by_the_same_machine_in_spite_of_new_keys() {
 fn a_machine_that_dies_in_its_trial_holds_an_edit_for_the_time_of_its_lease() {
     let mut world = cluster((4, 1));
     let first = world.begin_wrong_edit(Edit::WrongAgentOption);
-    world.cut_power(1 << first);
+    world.cut_power(&[first]);
     world.pass(19 * MINUTE);
     assert_eq!(world.victims(), 1);
 
@@ -188,7 +189,7 @@ fn good_options_stay_while_their_k3s_waits_for_a_missing_server() {
         world.pass_until(|world| trying(world).is_some());
 
         let first = trying(&world).expect("a trial");
-        world.cut_power(1 << ((first + 1) % 3));
+        world.cut_power(&[(first + 1) % 3]);
         world.pass(absence);
         assert_ne!(world.k3s_option(first), 0);
 
@@ -201,11 +202,11 @@ fn good_options_stay_while_their_k3s_waits_for_a_missing_server() {
 #[test]
 fn an_interrupted_agent_lets_the_servers_take_a_minor_version_first() {
     let mut world = cluster((4, 3));
-    world.cut_power(1);
+    world.cut_power(&[0]);
     world.suffer(Incident::Edit(Edit::Minor));
     world.pass_until(|world| world.machines[3].system().active.values.build != world.build(3));
 
-    world.cut_power(1 << 3);
+    world.cut_power(&[3]);
     world.pass(5 * MINUTE);
     world.end_outages();
     world.pass(4 * HOUR);

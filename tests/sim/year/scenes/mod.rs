@@ -1,7 +1,6 @@
 //! Short scripts on the world of the year, with fixed seeds.
 //!
-//! A shape such as `(4, 3)` is the number of machines, and how many of them are servers. `cut_power` and `part` take a
-//! set of machines with a bit for each: 1 is pc0, 2 is pc1, and `0b11` is both.
+//! A shape such as `(4, 3)` is the number of machines, and how many of them are servers.
 
 mod alerts;
 mod edits;
@@ -12,7 +11,7 @@ mod versions;
 use clusteros_init::cluster::alerts::journal::News;
 use clusteros_init::findings::Kind;
 
-use crate::calendar::{Calendar, DAY, Incident, MINUTE, Machines, Outage};
+use crate::calendar::{Calendar, DAY, Incident, MINUTE, Outage, set_of};
 use crate::owner::Edit;
 use crate::world::World;
 
@@ -34,13 +33,13 @@ impl World {
         }
     }
 
-    fn cut_power(&mut self, machines: Machines) {
-        self.suffer(Incident::Begins(Outage::Power(machines)));
+    fn cut_power(&mut self, machines: &[usize]) {
+        self.suffer(Incident::Begins(Outage::Power(set_of(machines))));
     }
 
     /// Separates these machines from the others. Both sides keep the internet.
-    fn part(&mut self, machines: Machines) {
-        self.suffer(Incident::Begins(Outage::Partition { machines, is_online: true }));
+    fn partition(&mut self, machines: &[usize]) {
+        self.suffer(Incident::Begins(Outage::Partition { machines: set_of(machines), is_online: true }));
     }
 
     fn end_outages(&mut self) {

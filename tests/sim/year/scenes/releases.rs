@@ -268,7 +268,7 @@ fn a_broken_kubernetes_takes_a_fix() {
 fn a_machine_that_dies_in_its_turn_holds_all_releases_until_its_removal() {
     let mut world = cluster((4, 3));
     world.begin_release(Quality::Broken(Flaw::Panic));
-    world.cut_power(1 << 3);
+    world.cut_power(&[3]);
     world.pass(8 * HOUR);
     assert_eq!(world.notices(&Kind::Upgrade), ["blocked"]);
 
@@ -293,7 +293,7 @@ fn releases_that_come_faster_than_the_wait_are_reported() {
 #[test]
 fn servers_without_a_spare_wait_for_30_days_each_time() {
     let mut world = cluster((4, 3));
-    world.cut_power(1 << 2);
+    world.cut_power(&[2]);
     world.release(Quality::Good);
     assert_eq!(world.versions(), [0, 0, 0, 1]);
     assert!(world.notices(&Kind::Upgrade).contains(&"blocked"));
@@ -303,7 +303,7 @@ fn servers_without_a_spare_wait_for_30_days_each_time() {
 
     world.end_outages();
     world.pass(8 * HOUR);
-    world.cut_power(1 << 2);
+    world.cut_power(&[2]);
     world.release(Quality::Good);
     assert_eq!(world.versions(), [1, 1, 1, 2]);
 }
@@ -311,7 +311,7 @@ fn servers_without_a_spare_wait_for_30_days_each_time() {
 #[test]
 fn neither_a_minority_nor_a_majority_without_servers_takes_a_release() {
     let mut world = cluster((5, 3));
-    world.part(0b11);
+    world.partition(&[0, 1]);
     world.release(Quality::Broken(Flaw::Pods));
     assert_eq!(world.victims(), 0);
     assert_eq!(world.notices(&Kind::Upgrade), vec!["blocked"; 2]);
@@ -322,7 +322,7 @@ fn a_rollout_has_its_result_after_a_power_cut_of_days() {
     for (quality, kind) in [(Quality::Good, Kind::Upgrade), (Quality::Broken(Flaw::Logins), Kind::Rollback)] {
         let mut world = cluster((3, 1));
         world.begin_release(quality);
-        world.cut_power(0b111);
+        world.cut_power(&[0, 1, 2]);
         world.pass(2 * DAY);
         world.end_outages();
         world.pass(4 * HOUR);
@@ -336,7 +336,7 @@ fn power_cuts_in_each_trial_boot_bar_no_good_release() {
     let mut world = cluster((2, 1));
     world.begin_release(Quality::Good);
     while world.versions() != [0, 0] {
-        world.cut_power(2);
+        world.cut_power(&[1]);
         world.end_outages();
         world.pass_until(|world| world.machines[1].system.is_some());
     }
@@ -349,11 +349,13 @@ fn power_cuts_in_each_trial_boot_bar_no_good_release() {
 fn the_survivor_of_two_takes_a_release_or_says_why_not() {
     for (dead, versions) in [(1, [1, 0]), (0, [0, 0])] {
         let mut world = cluster((2, 0));
-        world.cut_power(1 << dead);
+        world.cut_power(&[dead]);
         world.release(Quality::Good);
         world.pass(3 * DAY);
         assert_eq!(world.versions(), versions);
-        assert!(dead == 1 || world.notices(&Kind::Upgrade) == ["blocked"]);
+        if dead == 0 {
+            assert_eq!(world.notices(&Kind::Upgrade), ["blocked"]);
+        }
         assert_eq!(world.notices(&Kind::Missing).len(), 1);
 
         world.end_outages();
@@ -401,7 +403,7 @@ fn a_failed_trial_boot_waits_for_a_missing_server_but_not_for_ever() {
         let mut world = cluster((3, 3));
         world.begin_release(Quality::Broken(Flaw::Logins));
         let first = world.versions().iter().position(|version| *version == 1).expect("a trial");
-        world.cut_power(1 << ((first + 1) % 3));
+        world.cut_power(&[(first + 1) % 3]);
         world.pass(40 * MINUTE);
         assert_eq!(world.uptime(first), 40 * MINUTE);
 

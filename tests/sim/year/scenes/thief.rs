@@ -27,7 +27,9 @@ fn forge(chain: &Chain, signer: u8) -> Chain {
         signers: signers_of(file.as_bytes()),
         file: digest_of(&file),
     };
-    Chain { links: chain.links.iter().cloned().chain([sign(statement, signer)]).collect(), file }
+    let mut links = chain.links.clone();
+    links.push(sign(statement, signer));
+    Chain { links, file }
 }
 
 impl World {
@@ -39,10 +41,10 @@ impl World {
     fn disturb(&mut self) {
         let at = 1 + self.rng.below(THIEF - 1);
         match self.rng.below(6) {
-            0 => self.cut_power(1 << at),
+            0 => self.cut_power(&[at]),
             1 => self.machines[at].script.tear = Some((Tear::PowerCut, 0)),
             2 => self.machines[at].script.tear = Some((Tear::AgentCrash, 0)),
-            3 => self.part(1 << at),
+            3 => self.partition(&[at]),
             _ => self.end_outages(),
         }
     }
@@ -51,7 +53,7 @@ impl World {
     fn offer_stolen(&mut self, chains: &[Chain]) {
         let base = &chains[self.rng.below(chains.len())];
         let removed = self.serials().into_iter().min().expect("a machine") - 1;
-        // Below `removed` this is a removed key. The one further value leaves the chain as it is.
+        // Draws one of the removed keys, or else the number `removed` itself, which stands for no forgery.
         let key = self.rng.below(removed + 1);
         let chain = if key < removed { forge(base, FIRST_KEY + key as u8) } else { base.clone() };
 

@@ -63,7 +63,7 @@ impl World {
 #[test]
 fn absent_and_new_machines_get_the_newest_version_and_then_rest() {
     let mut world = cluster(3);
-    world.cut_power(1 << 2);
+    world.cut_power(&[2]);
     assert!(world.apply(0, b'A', &login(b"B")).unwrap_err().contains("add the new key first"));
 
     world.apply(0, b'A', &login(b"AC")).expect("a trial");
@@ -88,7 +88,7 @@ fn absent_and_new_machines_get_the_newest_version_and_then_rest() {
 fn concurrent_versions_are_reported_until_the_next_one() {
     let mut world = cluster(4);
     world.publish(0, b'A', b"ABC", "");
-    world.part(0b11);
+    world.partition(&[0, 1]);
     world.publish(0, b'B', b"BC", "");
     world.publish(2, b'C', b"ABC", "# one");
     world.publish(2, b'C', b"ABC", "# two");
@@ -123,12 +123,15 @@ fn the_first_version_of_a_new_machine_does_not_replace_that_of_the_cluster() {
 fn a_fork_stays_ended_when_the_version_that_ended_it_is_ended() {
     let mut world = cluster(3);
     world.publish(0, b'A', b"A", "");
-    [1, 2].into_iter().for_each(|machines| world.part(machines));
-    [b"AB", b"AC", b"AZ"].into_iter().enumerate().for_each(|(at, keys)| world.publish(at, b'A', keys, ""));
+    world.partition(&[0]);
+    world.partition(&[1]);
+    for (at, keys) in [b"AB", b"AC", b"AZ"].into_iter().enumerate() {
+        world.publish(at, b'A', keys, "");
+    }
     let fork = world.chain(2);
 
     world.end_outages();
-    world.part(1);
+    world.partition(&[0]);
     world.pass(2 * MINUTE);
     world.publish(1, b'A', b"A", "# both");
     world.heal();
@@ -158,7 +161,7 @@ fn a_repair_stick_replaces_lost_keys() {
 fn a_repair_brings_back_a_key_that_a_thief_has_removed_on_each_machine() {
     let mut world = cluster(2);
     world.publish(0, b'A', b"AB", "");
-    world.part(1);
+    world.partition(&[0]);
     for (at, keys) in [b"AX", b"AY"].into_iter().enumerate() {
         world.publish(at, b'A', keys, "");
         world.boot_with(at, node_yaml(b"B"));
@@ -178,7 +181,7 @@ fn an_invited_machine_takes_no_version_older_than_its_invitation() {
     for (is_invited, stolen_versions, meanwhile) in [(false, 0, "AZ"), (true, 0, "A"), (true, 3, "A")] {
         let mut world = cluster(3);
         world.publish(0, b'A', b"AZ", "");
-        world.part(1);
+        world.partition(&[0]);
         world.publish(0, b'A', b"AB", "");
         (0..stolen_versions).for_each(|_| world.publish(1, b'Z', b"Z", ""));
 
@@ -186,7 +189,9 @@ fn an_invited_machine_takes_no_version_older_than_its_invitation() {
         let invited = inherited::invited(&node_yaml(b"A"), b"", version.as_deref()).expect("a file");
         world.reinstall(2, if is_invited { invited } else { node_yaml(b"A") });
         assert_eq!(world.logins()[2], meanwhile);
-        assert!(!is_invited || world.apply(2, b'A', &login(b"A")).unwrap_err().contains("of its invitation"));
+        if is_invited {
+            assert!(world.apply(2, b'A', &login(b"A")).unwrap_err().contains("of its invitation"));
+        }
 
         world.heal();
         assert_eq!([&world.logins()[0], &world.logins()[2]], ["AB"; 2]);

@@ -14,7 +14,7 @@ use clusteros_init::cluster::alerts::post::Outcome;
 use clusteros_init::cluster::alerts::view::{Presence, Settings};
 use clusteros_init::findings::{Finding, Kind};
 
-use crate::calendar::{Calendar, Defect, Incident, MINUTE, Outage};
+use crate::calendar::{Calendar, Defect, Incident, MINUTE, Outage, set_of};
 use crate::machine::{NAMES, index};
 use crate::world::{Timer, World};
 
@@ -50,7 +50,7 @@ impl World {
         for at in world.all() {
             world.configure(at, SETTINGS);
             *world.health(at) = Health::default();
-            world.on(at);
+            world.start(at);
         }
         world
     }
@@ -66,9 +66,9 @@ impl World {
     }
 
     /// Boots a machine at once, or restarts its agent.
-    fn on(&mut self, at: usize) {
+    fn start(&mut self, at: usize) {
         if !self.machines[at].has_power {
-            self.suffer(Incident::Ends(Outage::Power(1 << at)));
+            self.suffer(Incident::Ends(Outage::Power(set_of(&[at]))));
         }
         if self.machines[at].system.is_none() {
             self.boot(at);
@@ -79,8 +79,8 @@ impl World {
     }
 
     /// Powers a machine off. `absence` is how gossip then shows it.
-    fn off(&mut self, at: usize, absence: Presence) {
-        self.cut_power(1 << at);
+    fn power_off(&mut self, at: usize, absence: Presence) {
+        self.cut_power(&[at]);
         self.machines[at].has_left = absence == Presence::Left;
     }
 
@@ -96,7 +96,7 @@ impl World {
     }
 
     fn set_tunnels(&mut self, at: usize, has_tunnels: bool) {
-        self.machines[at].defects[Defect::BlockedPort as usize] = u8::from(!has_tunnels);
+        self.machines[at].defects[Defect::BlockedPort as usize] = if has_tunnels { 0 } else { 1 };
     }
 
     fn set_outcome(&mut self, outcome: &Outcome) {
@@ -117,12 +117,12 @@ impl World {
     }
 
     /// A machine that is not the sender.
-    fn other(&self) -> usize {
+    fn non_sender(&self) -> usize {
         (self.sender() + 1) % self.calendar.size
     }
 
     /// What the owner has read since the last call.
-    fn news(&mut self) -> Vec<(News, Kind, usize)> {
+    fn take_news(&mut self) -> Vec<(News, Kind, usize)> {
         self.inbox.told.drain(..).map(|told| (told.item.news, told.item.subject.kind, index(&told.item.node))).collect()
     }
 }

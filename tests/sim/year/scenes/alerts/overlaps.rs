@@ -20,12 +20,12 @@ fn each_silence_of_a_node_with_a_lasting_error_is_told() {
     house.configure(2, super::Settings { has_url: false, ..super::SETTINGS });
     *house.health(2) = health_with([not_ready()]);
     house.play(10 * MINUTE);
-    house.news();
+    house.take_news();
 
     for news in [News::Fault, News::Recovery, News::Fault] {
         house.set_tunnels(2, news == News::Recovery);
         house.play(30 * MINUTE);
-        assert_eq!(house.news(), [(news, Kind::Unhealthy, 2)]);
+        assert_eq!(house.take_news(), [(news, Kind::Unhealthy, 2)]);
     }
 }
 
@@ -35,14 +35,14 @@ fn an_agents_fault_outlasts_the_loss_of_its_servers_and_theirs_ends_without_the_
     for finding in [not_ready(), Finding { key: "servers".to_owned(), ..not_ready() }.cluster_wide()] {
         *house.health(2) = health_with([finding]);
         house.play(20 * MINUTE);
-        assert_eq!(house.news(), [(News::Fault, Kind::K3s, 2)]);
+        assert_eq!(house.take_news(), [(News::Fault, Kind::K3s, 2)]);
     }
 
-    house.off(2, Presence::Lost);
+    house.power_off(2, Presence::Lost);
     house.play(20 * MINUTE);
     house.health(0).inspected = Some(vec![Kind::Kubernetes]);
     house.play(20 * MINUTE);
-    assert_eq!(house.news(), [(News::Fault, Kind::Missing, 2), (News::Recovery, Kind::K3s, 2)]);
+    assert_eq!(house.take_news(), [(News::Fault, Kind::Missing, 2), (News::Recovery, Kind::K3s, 2)]);
 }
 
 #[test]
@@ -54,13 +54,13 @@ fn the_post_about_a_dead_node_omits_short_faults_of_another_node() {
         *house.health(1) = health_with([]);
         house.play(60 * MINUTE);
 
-        house.off(2, Presence::Lost);
+        house.power_off(2, Presence::Lost);
         house.play(seconds);
         *house.health(1) = health_with([not_ready()]);
         house.play(2 * MINUTE);
         *house.health(1) = health_with([]);
         house.play(20 * MINUTE);
-        assert_eq!(house.news(), [(News::Fault, Kind::Missing, 2)], "{seconds}");
+        assert_eq!(house.take_news(), [(News::Fault, Kind::Missing, 2)], "{seconds}");
     }
 }
 
@@ -72,7 +72,7 @@ fn a_finding_that_is_crowded_out_of_a_full_answer_gets_no_recovery() {
         *house.health(1) = health_with(units.chain([full_disk()]));
         house.play(10 * MINUTE);
     }
-    assert!(house.news().iter().all(|(news, ..)| *news == News::Fault));
+    assert!(house.take_news().iter().all(|(news, ..)| *news == News::Fault));
 }
 
 #[test]
