@@ -113,9 +113,12 @@ fn distinct<'a>(names: impl Iterator<Item = &'a str>) -> Vec<&'a str> {
 
 /// The median of a series, and its failures.
 fn cell(series: &Series) -> String {
+    if series.samples.is_empty() {
+        return "fails".to_owned();
+    }
+
     let median = number(Spread::of(&series.samples).median);
     match series.failures {
-        _ if series.samples.is_empty() => "fails".to_owned(),
         0 => median,
         failures => format!("{median} ({failures} failed)"),
     }

@@ -23,9 +23,11 @@ const REPETITIONS: usize = 8;
 const BURST_ORPHANS: usize = 500;
 /// The time for which an idle PID 1 is observed.
 const IDLE_TIME: Duration = Duration::from_secs(5);
-/// PID 1 counts as quiet after this many polls, 5 ms apart, without a new call. That is six times the write interval of
-/// the status document. It also exceeds the 500 ms after which `initctl` trusts the document. With a younger document,
-/// `initctl` sometimes requests a new one.
+/// PID 1 counts as quiet after this many polls without a new call. Polls are 5 ms apart, so that takes 600 ms.
+///
+/// The time must exceed two delays, or the counts would vary:
+/// - PID 1 may postpone a write of the status document by 100 ms.
+/// - `initctl` asks PID 1 to write the document again, unless it is older than 500 ms.
 const QUIET_POLLS: usize = 120;
 
 /// The number of calls, by system call number.
@@ -50,6 +52,19 @@ pub fn count(programs: &Path, reaper: &'static str) -> Result<Figures, String> {
         }
         Ok(figures)
     })
+}
+
+/// Waits until the result of `read` has not changed for [`QUIET_POLLS`] polls, and returns it.
+fn wait_until_constant<T: Default + PartialEq>(what: &str, timeout: Duration, read: impl Fn() -> T) -> T {
+    let mut last = T::default();
+    let mut unchanged_polls = 0;
+    wait_until(what, timeout, || {
+        let value = read();
+        unchanged_polls = if value == last { unchanged_polls + 1 } else { 0 };
+        last = value;
+        unchanged_polls > QUIET_POLLS
+    });
+    last
 }
 
 /// A node whose PID 1 is traced from its first instruction.
@@ -105,15 +120,7 @@ impl<'a> Traced<'a> {
 
     /// Waits until PID 1 makes no more calls, and returns the calls so far.
     fn wait_until_quiet(&self) -> Calls {
-        let mut last = Calls::new();
-        let mut same = 0;
-        wait_until("it is quiet", EVENTUALLY, || {
-            let calls = self.tracer.calls();
-            same = if last == calls { same + 1 } else { 0 };
-            last = calls;
-            same > QUIET_POLLS
-        });
-        last
+        wait_until_constant("it is quiet", EVENTUALLY, || self.tracer.calls())
     }
 
     /// The number of calls since `before`, divided by the number of events. Also prints the calls by name. Calls of
@@ -190,6 +197,7 @@ impl<'a> Traced<'a> {
     /// The number of wake-ups of an idle PID 1.
     fn wakeups(&self) -> f64 {
         let before = self.switches();
+        // Waits for `IDLE_TIME`, unless PID 1 is clearly not idle.
         within(IDLE_TIME, || self.switches() > before + 1000);
         (self.switches() - before) as f64
     }
@@ -200,17 +208,7 @@ impl<'a> Traced<'a> {
         assert!(self.tracer.stop(), "PID 1 is stopped");
         self.tracer.resume(false);
         // Waits until PID 1 no longer wakes up, and returns its number of context switches.
-        let at_rest = || {
-            let mut last = 0;
-            let mut same = 0;
-            wait_until("it is at rest", SOON, || {
-                let switches = self.switches();
-                same = if switches == last { same + 1 } else { 0 };
-                last = switches;
-                same > QUIET_POLLS
-            });
-            last
-        };
+        let at_rest = || wait_until_constant("it is at rest", SOON, || self.switches());
 
         let before = at_rest();
         (0..REPETITIONS).for_each(|_| self.make_orphans("one"));

@@ -24,7 +24,7 @@ pub fn count(modules: &Path) -> Result<Figures, String> {
     // Without arguments, the program prints the name and the repetition count of each scenario.
     let (list, _) = run(Command::new(modules))?;
     let scenarios = Mutex::new(list.lines().rev().filter_map(parse_scenario).collect::<Vec<_>>());
-    let next = || scenarios.lock().map_or(None, |mut left| left.pop());
+    let next = || scenarios.lock().ok()?.pop();
 
     let count_remaining = || -> Result<Figures, String> {
         let mut figures = Figures::new();
@@ -63,9 +63,11 @@ fn count_run(modules: &Path, name: &str, times: u32) -> Result<[u64; 2], String>
     let (out, errors) = run(command)?;
     let collected = errors.lines().find_map(|line| line.split("Collected : ").nth(1)?.trim().parse().ok());
     let allocations = out.trim().parse().ok();
-    collected.zip(allocations).map(|(instructions, allocations)| [instructions, allocations]).ok_or_else(|| {
-        format!("unable to count {name}: callgrind printed no total; {}", errors.lines().last().unwrap_or_default())
-    })
+    let (Some(instructions), Some(allocations)) = (collected, allocations) else {
+        let last_line = errors.lines().last().unwrap_or_default();
+        return Err(format!("unable to count {name}: callgrind printed no total; {last_line}"));
+    };
+    Ok([instructions, allocations])
 }
 
 /// Runs a command, and returns its standard output and standard error.

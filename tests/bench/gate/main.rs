@@ -120,8 +120,11 @@ fn gate(paths: &Paths) -> Result<Tally, String> {
             let must_run = std::env::var("NEED").as_deref() == Ok("all");
             let how = if must_run { "not ok: skipped although NEED=all:" } else { "skipped" };
             line(&format!("{how} {group}: {}", skip_reason.unwrap_or_default()));
-            tally.failed += usize::from(must_run);
-            tally.skipped += usize::from(!must_run);
+            if must_run {
+                tally.failed += 1;
+            } else {
+                tally.skipped += 1;
+            }
             continue;
         };
         let figures = figures.map_err(|_| format!("unable to measure {group}: its thread panicked; see above"))??;
@@ -141,9 +144,11 @@ fn gate(paths: &Paths) -> Result<Tally, String> {
     }
 
     for (name, value) in &measured {
-        let passes = report(&limits, name, *value, &compiler);
-        tally.passed += usize::from(passes);
-        tally.failed += usize::from(!passes);
+        if report(&limits, name, *value, &compiler) {
+            tally.passed += 1;
+        } else {
+            tally.failed += 1;
+        }
     }
     Ok(tally)
 }

@@ -46,7 +46,7 @@ impl Tracer {
             let failed = attach_result.is_err();
             // The caller waits for this message.
             let _ = ready.send(attach_result);
-            if !failed && let Err(errno) = follow(pid, &counted, &notify_stopped, &released) {
+            if !failed && let Err(errno) = count_calls(pid, &counted, &notify_stopped, &released) {
                 eprintln!("gate: error: unable to continue tracing {pid}: {errno}");
             }
         });
@@ -78,7 +78,7 @@ fn seize(pid: Pid) -> Result<(), Errno> {
 }
 
 /// Handles all stops of the process until it exits or is released.
-fn follow(
+fn count_calls(
     pid: Pid,
     calls: &Mutex<BTreeMap<i64, u64>>,
     stop_notices: &mpsc::Sender<()>,

@@ -24,10 +24,11 @@ impl Client {
         let mut client = Client { stream, received: Vec::new(), sequence: 0 };
         // msgpack for `{"Version": 1}`.
         client.send("handshake", b"\x81\xa7Version\x01")?;
-        client.receive(1).map(|_| client)
+        client.receive(1)?;
+        Some(client)
     }
 
-    /// Requests a join with another member. [`Client::joined`] waits for the result.
+    /// Requests a join with another member. [`Client::wait_for_join`] waits for the result.
     pub fn join(&mut self, other: SocketAddr) {
         let other = other.to_string();
         // msgpack for `{"Existing": [other], "Replay": false}`. A short string begins with 0xa0 plus its length.
@@ -39,7 +40,7 @@ impl Client {
     }
 
     /// Waits until the join is done.
-    pub fn joined(&mut self) {
+    pub fn wait_for_join(&mut self) {
         let parts = self.receive(2).expect("it answers");
         assert_eq!(Value::of(&parts[0]).get("Error").text(), "", "the join");
     }
@@ -80,7 +81,10 @@ impl Client {
                 self.received.drain(..parts.iter().map(Vec::len).sum::<usize>());
                 return Some(parts);
             }
-            let read = self.stream.read(&mut buffer).ok().filter(|read| *read > 0)?;
+            let read = self.stream.read(&mut buffer).ok()?;
+            if read == 0 {
+                return None;
+            }
             self.received.extend_from_slice(&buffer[..read]);
         }
     }

@@ -71,7 +71,7 @@ fn run_in_namespace(program: &Program, nodes: usize, idle_time: Duration, direct
 
     let began = Instant::now();
     clients[1..].iter_mut().for_each(|client| client.join(agents[0].gossip));
-    clients[1..].iter_mut().for_each(Client::joined);
+    clients[1..].iter_mut().for_each(Client::wait_for_join);
     let sees_all_alive =
         |client: &mut Client| client.members().values().filter(|status| *status == "alive").count() == nodes;
     let converged = poll_all(&mut clients, began, Duration::from_millis(1), sees_all_alive);

@@ -13,7 +13,7 @@ pub enum Cpus {
 }
 
 impl Cpus {
-    /// Calls `measure` with the words that run a command on these CPUs.
+    /// Calls `measure` with a command prefix, such as `taskset -c 0`, that selects these CPUs.
     pub fn with<T>(self, measure: impl FnOnce(&[&str]) -> T) -> T {
         match self {
             Cpus::One => measure(&["taskset", "-c", "0"]),
@@ -40,6 +40,8 @@ impl BusyLoop {
 
 impl Drop for BusyLoop {
     fn drop(&mut self) {
-        drop(self.0.kill().and_then(|()| self.0.wait()));
+        if self.0.kill().is_ok() {
+            drop(self.0.wait());
+        }
     }
 }

@@ -72,12 +72,12 @@ const SETTLE_TIME: Duration = Duration::from_millis(500);
 
 /// Starts the init with a single command; `None` if it cannot run one.
 fn start_command(paths: &Paths, peer: Peer, task: &str) -> Option<Run> {
-    Some(Run::start(&paths.bin, &paths.file(), &peer.command_args(paths, task)?))
+    Some(Run::start(&paths.bin, &paths.stamp_file(), &peer.command_args(paths, task)?))
 }
 
 /// Starts the init with `count` services, of which the last has the task `last`; `None` if it cannot run services.
 fn start_services(paths: &Paths, peer: Peer, count: usize, last: &str) -> Option<Run> {
-    Some(Run::start(&paths.bin, &paths.file(), &peer.supervisor_args(paths, count, last)?))
+    Some(Run::start(&paths.bin, &paths.stamp_file(), &peer.supervisor_args(paths, count, last)?))
 }
 
 /// The milliseconds between two time stamps.
@@ -95,9 +95,12 @@ fn time_to_start(run: &Run, count: usize) -> Option<f64> {
 fn time_to_stop(run: &Run, count: usize) -> Option<f64> {
     std::thread::park_timeout(SETTLE_TIME);
     let at = run.signal(Signal::SIGTERM);
-    let ended = run.ended()?;
+    let ended = run.wait_for_exit()?;
     // An init that exits without stopping its services has failed.
-    (run.stamps(Event::Terminated).len() >= count).then(|| millis(at, ended))
+    if run.stamps(Event::Terminated).len() < count {
+        return None;
+    }
+    Some(millis(at, ended))
 }
 
 /// Measures the time to start a command that exits at once, and the total run time of the init.
@@ -110,13 +113,16 @@ fn start(paths: &Paths, peer: Peer) -> Vec<Sample> {
         }
         let Some(run) = start_command(paths, peer, "once") else { return Vec::new() };
         let start_time = time_to_start(&run, 1);
-        let ended = run.ended();
+        let ended = run.wait_for_exit();
         // An init that does not exit after its command counts as failed.
         let started = if ended.is_some() { start_time } else { None };
         if has_config {
             samples.push(Sample::new(COMMAND, "start, with `/etc/cluster-os` but no units, ms", started));
         } else {
-            let life = started.and_then(|_| Some(millis(*run.stamps(Event::Called).first()?, ended?)));
+            let life = match (started, ended) {
+                (Some(_), Some(ended)) => run.stamps(Event::Called).first().map(|called| millis(*called, ended)),
+                _ => None,
+            };
             samples.push(Sample::new(COMMAND, "whole life with a command that exits at once, ms", life));
             samples.push(Sample::new(COMMAND, "start of the command, ms", started));
         }
@@ -124,9 +130,10 @@ fn start(paths: &Paths, peer: Peer) -> Vec<Sample> {
 
     paths.clear();
     if let Some(args) = peer.group_args(paths, "once") {
-        let run = Run::start(&paths.bin, &paths.file(), &args);
-        let started = time_to_start(&run, 1);
-        samples.push(Sample::new(COMMAND, "start with `-g`, ms", run.ended().and(started)));
+        let run = Run::start(&paths.bin, &paths.stamp_file(), &args);
+        let start_time = time_to_start(&run, 1);
+        let started = if run.wait_for_exit().is_some() { start_time } else { None };
+        samples.push(Sample::new(COMMAND, "start with `-g`, ms", started));
     }
     samples
 }
@@ -134,32 +141,38 @@ fn start(paths: &Paths, peer: Peer) -> Vec<Sample> {
 /// Measures ten starts of a command on `cpus`. On busy CPUs, many starts wait for a tick of the scheduler, so the median
 /// needs many samples.
 fn start_without_spare_cpu(paths: &Paths, peer: Peer, cpus: Cpus) -> Vec<Sample> {
-    // The outer `None` means that the init cannot run a command, the inner `None` that the run failed.
-    let start = |prefix: &[&str]| {
-        paths.clear();
-        let run = Run::start_under(prefix, &paths.bin, &paths.file(), &peer.command_args(paths, "once")?);
-        // Polling would preempt the measured processes.
-        std::thread::park_timeout(Duration::from_millis(30));
-        Some(run.ended().and_then(|_| time_to_start(&run, 1)))
-    };
     let row = match cpus {
         Cpus::One => "start on one CPU, ms",
         Cpus::TwoBusy => "start on two busy CPUs, ms",
     };
-    cpus.with(|prefix| (0..10).map_while(|_| start(prefix)).map(|time| Sample::new(COMMAND, row, time)).collect())
+    cpus.with(|prefix| {
+        let mut samples = Vec::new();
+        for _ in 0..10 {
+            paths.clear();
+            let Some(args) = peer.command_args(paths, "once") else { break };
+            let run = Run::start_under(prefix, &paths.bin, &paths.stamp_file(), &args);
+            // Polling would preempt the measured processes.
+            std::thread::park_timeout(Duration::from_millis(30));
+            let time = if run.wait_for_exit().is_some() { time_to_start(&run, 1) } else { None };
+            samples.push(Sample::new(COMMAND, row, time));
+        }
+        samples
+    })
 }
 
 /// Measures the time from TERM to the exit of an init with a single command.
 fn stop(paths: &Paths, peer: Peer) -> Vec<Sample> {
     let Some(run) = start_command(paths, peer, "") else { return Vec::new() };
-    vec![Sample::new(COMMAND, "TERM to exit, ms", run.wait(Event::Started, 1).and_then(|_| time_to_stop(&run, 1)))]
+    let started = run.wait(Event::Started, 1).is_some();
+    let time = if started { time_to_stop(&run, 1) } else { None };
+    vec![Sample::new(COMMAND, "TERM to exit, ms", time)]
 }
 
 /// Measures the time until the first of four services starts.
 fn first_service(paths: &Paths, peer: Peer) -> Vec<Sample> {
     let Some(run) = start_services(paths, peer, 4, "") else { return Vec::new() };
     // The time counts only if all four services have started.
-    let first = time_to_start(&run, 4).and_then(|_| time_to_start(&run, 1));
+    let first = if time_to_start(&run, 4).is_some() { time_to_start(&run, 1) } else { None };
     vec![Sample::new(SERVICES, "start of the first of 4, ms", first)]
 }
 
@@ -167,7 +180,7 @@ fn first_service(paths: &Paths, peer: Peer) -> Vec<Sample> {
 fn start_and_stop(paths: &Paths, peer: Peer, count: usize) -> Vec<Sample> {
     let Some(run) = start_services(paths, peer, count, "") else { return Vec::new() };
     let up = time_to_start(&run, count);
-    let down = up.and_then(|_| time_to_stop(&run, count));
+    let down = if up.is_some() { time_to_stop(&run, count) } else { None };
     vec![
         Sample::new(SERVICES, format!("start of {count}, ms"), up),
         Sample::new(SERVICES, format!("TERM to exit with {count}, ms"), down),
@@ -185,7 +198,7 @@ fn idle_memory(paths: &Paths, peer: Peer) -> Vec<Sample> {
             None => peer.supervisor_args(paths, count, ""),
         };
         let Some(args) = args else { continue };
-        let run = Run::start(&paths.bin, &paths.file(), &args);
+        let run = Run::start(&paths.bin, &paths.stamp_file(), &args);
         let started = run.wait(Event::Started, count.max(1)).is_some();
 
         // The init may free start-up memory later. It counts as idle after 300 ms without a context switch.
@@ -221,9 +234,10 @@ fn orphans(paths: &Paths, peer: Peer) -> Vec<Sample> {
         let task = format!("{task} {COUNT}");
         let run = start_command(paths, peer, &task).or_else(|| start_services(paths, peer, 1, &task));
         let Some(run) = run else { continue };
-        let before = run.wait(Event::Started, 1).map(|_| cpu_time(run.init));
+        let started = run.wait(Event::Started, 1).is_some();
+        let before = if started { cpu_time(run.init) } else { 0 };
         let done = run.wait(Event::Done, 1).is_some() && wait_until(|| zombies(run.init) == 0);
-        let spent = if done { before.and_then(|before| cpu_time(run.init).checked_sub(before)) } else { None };
+        let spent = if started && done { cpu_time(run.init).checked_sub(before) } else { None };
         samples.push(Sample::new(GENERAL, row, spent.map(|nanos| nanos as f64 / 1e3 / f64::from(COUNT))));
     }
     samples
@@ -238,7 +252,8 @@ fn calls_per_orphan(paths: &Paths, peer: Peer) -> Vec<Sample> {
         paths.clear();
         let start = || {
             let run = start_command(paths, peer, task).or_else(|| start_services(paths, peer, 1, task))?;
-            run.wait(Event::Started, 1).is_some().then_some(run)
+            run.wait(Event::Started, 1)?;
+            Some(run)
         };
         // If the kernel reaps the orphans, PID 1 makes no call. But the kernel does not reap the children of a traced
         // process. So a first run without a tracer finds out whether the kernel or PID 1 reaps.
@@ -284,7 +299,7 @@ fn count_calls(run: &Run, is_burst: bool) -> Option<u64> {
         last = calls;
         is_idle && zombies(run.init) == 0
     });
-    (done && quiet).then(|| last - before)
+    if done && quiet { Some(last - before) } else { None }
 }
 
 /// The time from a signal to `pid` to the reaction of the service, in nanoseconds: the median of 100.
@@ -301,14 +316,19 @@ fn signal_latency(run: &Run, pid: i32) -> Option<f64> {
     Some(spans[spans.len() / 2] as f64)
 }
 
-/// Measures how much longer a signal takes through the init than directly to the command.
+/// How much longer a signal takes through the init than directly to the command, in microseconds.
+fn added_latency(run: &Run) -> Option<f64> {
+    run.wait(Event::Started, 1)?;
+    let forwarded = signal_latency(run, run.init)?;
+    let command = *run.services().first()?;
+    let direct = signal_latency(run, command)?;
+    Some((forwarded - direct) / 1e3)
+}
+
+/// Measures the forwarding of signals to a single command.
 fn signal(paths: &Paths, peer: Peer) -> Vec<Sample> {
     let Some(run) = start_command(paths, peer, "") else { return Vec::new() };
-    let added = run.wait(Event::Started, 1).and_then(|_| {
-        let forwarded = signal_latency(&run, run.init)?;
-        Some((forwarded - signal_latency(&run, *run.services().first()?)?) / 1e3)
-    });
-    vec![Sample::new(COMMAND, "added latency of a forwarded signal, us", added)]
+    vec![Sample::new(COMMAND, "added latency of a forwarded signal, us", added_latency(&run))]
 }
 
 /// Measures the time from a call of the init's control program to the signal in the service.
@@ -345,7 +365,8 @@ fn restart_time(run: &Run) -> Option<f64> {
     let service = *run.services().first()?;
     let at = now();
     kill(Pid::from_raw(service), Signal::SIGKILL).ok()?;
-    run.wait(Event::Started, before + 1).and_then(|stamps| Some(millis(at, *stamps.last()?)))
+    let starts = run.wait(Event::Started, before + 1)?;
+    Some(millis(at, *starts.last()?))
 }
 
 /// Measures the restart of a killed service. Some inits delay it if the service has only just started.
@@ -358,12 +379,13 @@ fn restart(paths: &Paths, peer: Peer) -> Vec<Sample> {
         ("restart, killed again 30 ms later, ms", 30),
         ("restart, killed after 2.5 s, ms", 2500),
     ];
-    ages.map(|(row, age)| {
+    let mut samples = Vec::new();
+    for (row, age) in ages {
         std::thread::park_timeout(Duration::from_millis(age));
         let time = restart_time(&run);
-        Sample::new(SERVICES, row, if started { time } else { None })
-    })
-    .into()
+        samples.push(Sample::new(SERVICES, row, if started { time } else { None }));
+    }
+    samples
 }
 
 /// Counts the wake-ups of an idle init with 100 services in a minute.
@@ -396,7 +418,7 @@ fn crash_loop(paths: &Paths, peer: Peer) -> Vec<Sample> {
     let restarts = failures() - failed_before;
 
     // Without restarts the init has given up on the service.
-    let total = (started && restarts > 0).then(|| millis(before, after));
+    let total = if started && restarts > 0 { Some(millis(before, after)) } else { None };
     vec![
         Sample::new(SERVICES, "crash loop: CPU time in 10 s, ms", total),
         Sample::new(SERVICES, "crash loop: CPU time per restart, ms", total.map(|total| total / restarts as f64)),

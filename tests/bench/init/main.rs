@@ -114,6 +114,10 @@ fn measure(bin: PathBuf) -> Result<Report, String> {
         log(&format!("{name}: {rounds} rounds in {seconds} s; other load {others:.1} %, steal time {stolen:.1} %"));
 
         for (peer, Sample { table, row, value }) in samples {
+            let (failures, rounded_values) = match value {
+                Some(value) => (0, vec![(value * 1e4).round() / 1e4]),
+                None => (1, Vec::new()),
+            };
             report.add(Series {
                 table: table.to_owned(),
                 row,
@@ -121,8 +125,8 @@ fn measure(bin: PathBuf) -> Result<Report, String> {
                 role: peer.role(),
                 counted: figure.counted,
                 noise: Some(noise),
-                failures: usize::from(value.is_none()),
-                samples: value.map(|value| (value * 1e4).round() / 1e4).into_iter().collect(),
+                failures,
+                samples: rounded_values,
             });
         }
         std::fs::write(&out, report.json_lines()).map_err(|error| format!("unable to write {out}: {error}"))?;

@@ -70,7 +70,7 @@ pub struct Paths {
 
 impl Paths {
     /// The file to which all processes write their time stamps.
-    pub fn file(&self) -> PathBuf {
+    pub fn stamp_file(&self) -> PathBuf {
         self.dir.join("stamps")
     }
 
@@ -99,7 +99,7 @@ impl Paths {
 
     /// The command line of the measured service. `svc.c` lists the tasks.
     fn service(&self, task: &str) -> Vec<String> {
-        let arguments = [self.bin.join("svc").display().to_string(), self.file().display().to_string()];
+        let arguments = [self.bin.join("svc").display().to_string(), self.stamp_file().display().to_string()];
         arguments.into_iter().chain(task.split_whitespace().map(str::to_owned)).collect()
     }
 }
@@ -207,8 +207,12 @@ impl Peer {
 
     /// The command line to start `count` services and only wait for them; `None` for any init but `floor-rust`.
     pub fn waiting_args(self, paths: &Paths, count: usize) -> Option<Vec<String>> {
+        if self != FloorRust {
+            return None;
+        }
+
         let program = self.program(paths).display().to_string();
-        (self == FloorRust).then(|| [vec![program, count.to_string()], paths.service("")].concat())
+        Some([vec![program, count.to_string()], paths.service("")].concat())
     }
 
     /// The command line to run `count` services and restart them. The last one has the task `last`. `None` if
@@ -287,8 +291,7 @@ impl Peer {
                     );
                 }
                 fs::write(&file, text).expect("its configuration");
-                let arguments = ["-n", "-c"].map(str::to_owned).into_iter().chain([file.display().to_string()]);
-                Some(std::iter::once(program).chain(arguments).collect())
+                Some(vec![program, "-n".to_owned(), "-c".to_owned(), file.display().to_string()])
             }
             Wrap | Floor | FloorRust | Tini | TiniStatic | DumbInit | Catatonit => None,
         }

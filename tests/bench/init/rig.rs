@@ -83,16 +83,18 @@ impl Run {
         file.read_exact_at(&mut bytes, STAMP_BYTES as u64).expect("all of them");
 
         // A stamp has its kind in the first byte, and its time in the last eight bytes.
-        let time_if_wanted =
-            |stamp: &[u8]| (stamp[0] == kind as u8).then(|| u64::from_ne_bytes(stamp[8..].try_into().expect("eight")));
-        let mut stamps: Vec<u64> = bytes.chunks_exact(STAMP_BYTES).filter_map(time_if_wanted).collect();
+        let mut stamps: Vec<u64> = bytes
+            .chunks_exact(STAMP_BYTES)
+            .filter(|stamp| stamp[0] == kind as u8)
+            .map(|stamp| u64::from_ne_bytes(stamp[8..].try_into().expect("eight")))
+            .collect();
         // Processes do not always write their stamps in the order of the times.
         stamps.sort_unstable();
         stamps
     }
 
     /// The number of stamps, and whether the last one is the exit of the init.
-    fn last(&self) -> (usize, bool) {
+    fn progress(&self) -> (usize, bool) {
         let file = fs::File::open(&self.file).expect("the stamps");
         let mut count = [0; 8];
         let mut kind = [0];
@@ -111,7 +113,7 @@ impl Run {
         wait_until(|| {
             // Reading all stamps at each poll would take CPU time from the measured processes. So the stamps are read
             // only if the init has exited, or if the file has enough stamps of any kind.
-            let (stamp_count, has_exited) = self.last();
+            let (stamp_count, has_exited) = self.progress();
             if !has_exited && (kind == Event::Ended || stamp_count < count) {
                 return false;
             }
@@ -129,7 +131,7 @@ impl Run {
     }
 
     /// Waits until the init has exited, and returns the time.
-    pub fn ended(&self) -> Option<u64> {
+    pub fn wait_for_exit(&self) -> Option<u64> {
         self.wait(Event::Ended, 1).map(|ends| ends[0])
     }
 
