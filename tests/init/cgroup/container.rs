@@ -135,6 +135,7 @@ fn every_process_in_its_cgroup_may_notify_for_a_unit() {
     let tree = Tree::new("kin");
     // The notifying process is in its own session, so it belongs to the unit only by its cgroup.
     let unit = |name: &str, from: &str| {
+        // Inserts a shell at the start of the list `exec`, so that the service becomes its arguments.
         let exec = notify_service::exec().replacen(
             '[',
             "[\"sh\", \"-c\", 'setsid \"$0\" \"$1\" \"$2\" \"$3\" \"$4\" & sleep 1000', ",
@@ -178,7 +179,7 @@ fn a_unit_starts_in_a_cgroup_that_was_killed() {
 
 /// Whether this process is in the unit's cgroup.
 fn is_in_unit_cgroup(tree: &Tree, pid: u32) -> bool {
-    tree.procs("web.service").iter().any(|one| pid.try_into() == Ok(*one))
+    tree.procs("web.service").contains(&pid.cast_signed())
 }
 
 #[test]

@@ -10,8 +10,8 @@ use kit::need;
 
 /// Why this host is not such a machine; `None` if it is.
 fn no_machine() -> Option<String> {
-    let init = fs::read_link("/proc/1/exe").ok().and_then(|exe| Some(exe.file_name()?.to_owned()));
-    (init.is_none_or(|name| name != "clusteros-init")).then(|| "PID 1 is no clusteros-init".to_owned())
+    let init = fs::read_link("/proc/1/exe").unwrap_or_default();
+    if init.ends_with("clusteros-init") { None } else { Some("PID 1 is no clusteros-init".to_owned()) }
 }
 
 #[test]

@@ -85,8 +85,14 @@ fn table(random: Option<&mut RandomSource>) -> String {
 /// The parts of the status document that this test uses.
 struct Status {
     generation: u64,
-    /// The name, state and pid of each unit.
-    units: Vec<(String, String, i32)>,
+    units: Vec<UnitStatus>,
+}
+
+struct UnitStatus {
+    name: String,
+    state: String,
+    /// 0 if the unit has no process.
+    pid: i32,
 }
 
 /// Reads the status document.
@@ -98,8 +104,11 @@ fn read_status(node: &Node) -> Status {
         rest.trim_start_matches('"').split([',', '}', '"', '\n']).next().unwrap_or_default().to_owned()
     };
     let lines = text.lines().filter(|line| line.trim_start_matches(',').starts_with("{\"name\":\""));
-    let units =
-        lines.map(|line| (value_of(line, "name"), value_of(line, "state"), value_of(line, "pid").parse().unwrap_or(0)));
+    let units = lines.map(|line| UnitStatus {
+        name: value_of(line, "name"),
+        state: value_of(line, "state"),
+        pid: value_of(line, "pid").parse().unwrap_or(0),
+    });
     Status { generation: value_of(&text, "generation").parse().unwrap_or(0), units: units.collect() }
 }
 
@@ -309,9 +318,8 @@ fn check_numbered_lines(node: &Node) -> usize {
     let mut count = 0;
     for at in 0..20 {
         let mut last: BTreeMap<String, u64> = BTreeMap::new();
-        let files = [3, 2, 1].map(|number| format!("log/cluster-os/talk{at}.log.{number}"));
-        let text: String = files.iter().map(|file| node.read(file)).collect::<String>()
-            + &node.read(&format!("log/cluster-os/talk{at}.log"));
+        let read_log = |suffix: &str| node.read(&format!("log/cluster-os/talk{at}.log{suffix}"));
+        let text = [".3", ".2", ".1", ""].map(read_log).concat();
         // Skips the shell's own messages about failed forks and exited children.
         for line in text.lines().filter(|line| !line.contains(" sh: ") && !line.ends_with("Z Terminated")) {
             let fields: Vec<&str> = line.split(' ').collect();
@@ -328,14 +336,14 @@ fn check_numbered_lines(node: &Node) -> usize {
 /// Checks that every unit is up or done, and that PID 1 has no other child.
 fn check_healthy(node: &Node) -> Result<(), String> {
     let status = read_status(node);
-    if let Some((name, state, _)) = status.units.iter().find(|(_, state, _)| !["up", "done"].contains(&state.as_str()))
-    {
-        return Err(format!("{name} is {state}: {}", node.unit(name)));
+    for UnitStatus { name, state, .. } in &status.units {
+        if state != "up" && state != "done" {
+            return Err(format!("{name} is {state}: {}", node.unit(name)));
+        }
     }
-    let known: BTreeSet<i32> = status.units.iter().map(|(_, _, pid)| *pid).collect();
+    let known: BTreeSet<i32> = status.units.iter().map(|unit| unit.pid).collect();
     for child in kit::children(node.pid) {
-        let inner: i32 =
-            kit::fact(child, "NSpid").split_ascii_whitespace().last().and_then(|pid| pid.parse().ok()).unwrap_or(0);
+        let inner = kit::inner_pid(child).unwrap_or(0);
         if !known.contains(&inner) {
             return Err(format!(
                 "no unit has pid {inner}, {}, {}",
@@ -351,9 +359,14 @@ fn check_healthy(node: &Node) -> Result<(), String> {
 /// Waits until [`check_healthy`] succeeds.
 #[track_caller]
 fn wait_healthy(node: &Node) {
-    let mut wrong = String::new();
-    let held = within(recovery_timeout(), || check_healthy(node).map_err(|why| wrong = why).is_ok());
-    assert!(held, "not whole within {:?}: {wrong}\n{}", recovery_timeout(), tail(node));
+    let mut health = Ok(());
+    within(recovery_timeout(), || {
+        health = check_healthy(node);
+        health.is_ok()
+    });
+    if let Err(wrong) = health {
+        panic!("not healthy within {:?}: {wrong}\n{}", recovery_timeout(), tail(node));
+    }
 }
 
 /// The last lines of the node's log.
@@ -401,20 +414,25 @@ fn nothing_is_lost_in_chaos() {
     }
     reload(&node, &table(None));
     wait_until("the first table runs again", recovery_timeout(), || read_status(&node).units.len() == 201);
-    let mut wrong = String::new();
+    let mut health = Ok(());
     let mut last = Instant::now();
-    let held = within(recovery_timeout(), || {
+    within(recovery_timeout(), || {
         // Units that a request has stopped are started again, until they run.
         if last.elapsed() > Duration::from_secs(1) {
             last = Instant::now();
             let status = read_status(&node);
-            for (at, _) in status.units.iter().enumerate().filter(|(_, (_, state, _))| state == "off") {
-                queue_request(&node, &status, at, Operation::Start);
+            for (at, unit) in status.units.iter().enumerate() {
+                if unit.state == "off" {
+                    queue_request(&node, &status, at, Operation::Start);
+                }
             }
         }
-        check_healthy(&node).map_err(|why| wrong = why).is_ok()
+        health = check_healthy(&node);
+        health.is_ok()
     });
-    assert!(held, "not whole after {counts:?}: {wrong}\n{}", tail(&node));
+    if let Err(wrong) = health {
+        panic!("not healthy after {counts:?}: {wrong}\n{}", tail(&node));
+    }
 
     let call = fs::read_to_string(format!("/proc/{}/cmdline", node.pid)).unwrap_or_default();
     let has_crashed = call.contains("--rescue") || node.read("log/cluster-os/init.log").contains("unable to go on:");

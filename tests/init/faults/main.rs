@@ -63,7 +63,10 @@ enum Outcome {
 fn execute(scenario: &Scenario, fault: Option<Fault>) -> (Trace, Result<Outcome, String>) {
     // The shell that becomes PID 1 blocks on the FIFO `gate`, so that the tracer can attach before the exec.
     let gated_entry = scenario.entry.replace("{}", "sh -c 'mkfifo @/gate && read go < @/gate && exec \"$@\"' sh {}");
-    let tree = (scenario.environment == Environment::Cgroup).then(|| Tree::new("faults"));
+    let tree = match scenario.environment {
+        Environment::Cgroup => Some(Tree::new("faults")),
+        Environment::Namespace => None,
+    };
     let call = match &tree {
         Some(tree) => tree.entry("--cgroup", kit::cgroup_tree::MOUNTED, &gated_entry),
         None => gated_entry,
@@ -80,7 +83,7 @@ fn execute(scenario: &Scenario, fault: Option<Fault>) -> (Trace, Result<Outcome,
 
     let gate = node.dir.join("gate");
     let tracer = std::thread::spawn(move || {
-        tracer::follow(first, &program, fault, || {
+        tracer::trace(first, &program, fault, || {
             // The shell waits for this file, which is written once the tracer is attached.
             std::thread::spawn(move || {
                 kit::wait_until("the gate", kit::SOON, || gate.exists());
@@ -123,9 +126,12 @@ fn evaluate(
     let expects_reexec = scenario.name == "renewal" || scenario.injected_faults > 0;
     let has_crashed = trace.reexeced && (!expects_reexec || crashes > scenario.injected_faults);
 
+    if has_crashed {
+        let is_rescued = no_memory && log.contains("unable to go on");
+        return if is_rescued { Ok(Outcome::Rescued) } else { Err("PID 1 broke".to_owned()) };
+    }
+
     match result {
-        _ if has_crashed && no_memory && log.contains("unable to go on") => Ok(Outcome::Rescued),
-        _ if has_crashed => Err("PID 1 broke".to_owned()),
         Ok(status) if scenario.statuses.contains(status) => {
             Ok(if fault.is_some() && trace.failed.is_none() { Outcome::NotReached } else { Outcome::Done })
         }
@@ -225,15 +231,16 @@ fn whatever_call_fails_nothing_is_lost() {
     }
 
     let mut cases = Vec::new();
-    let can_run_here = |scenario: &&Scenario| match scenario.environment {
-        Environment::Namespace => true,
-        Environment::Cgroup => {
-            kit::cgroup_tree::no_cgroup2().inspect(|reason| kit::skip::skip(scenario.name, reason)).is_none()
-        }
-    };
     let is_selected = |scenario: &&Scenario| ["", "all", scenario.name].contains(&asked.as_str());
 
-    for scenario in scenarios().filter(is_selected).filter(can_run_here) {
+    for scenario in scenarios().filter(is_selected) {
+        if scenario.environment == Environment::Cgroup
+            && let Some(reason) = kit::cgroup_tree::no_cgroup2()
+        {
+            kit::skip::skip(scenario.name, &reason);
+            continue;
+        }
+
         let (trace, outcome_or_error) = execute(scenario, None);
         assert_eq!(outcome_or_error, Ok(Outcome::Done), "{} without any fault", scenario.name);
         eprintln!("faults: {}: {} calls", scenario.name, trace.calls.len());

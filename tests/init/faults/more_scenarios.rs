@@ -32,8 +32,8 @@ pub const MORE_SCENARIOS: &[Scenario] = &[
             Plan::new("attributes").table(&service("a", more))
         },
         execute: |run| {
-            run.events("a", 1)?;
-            run.up_and_down(&["a"])
+            run.wait_for_events("a", 1)?;
+            run.expect_up_and_shut_down(&["a"])
         },
         entry: ACCOUNTS,
         ..Scenario::PLAIN
@@ -53,8 +53,8 @@ pub const MORE_SCENARIOS: &[Scenario] = &[
                 out.matches("it sent no WATCHDOG=1").count() >= 2
                     || ["cannot say that it is ready", "no unit can notify"].iter().any(|message| out.contains(message))
             };
-            run.until("it is ended and starts again, twice", has_watchdog_fired)?;
-            run.down(libc::SIGTERM)
+            run.wait_until("it is ended and starts again, twice", has_watchdog_fired)?;
+            run.shut_down(libc::SIGTERM)
         },
         ..Scenario::PLAIN
     },
@@ -66,9 +66,9 @@ pub const MORE_SCENARIOS: &[Scenario] = &[
             Plan::new("newline").table(&(unit_a.to_owned() + STOP_TIMEOUT + &service("b", "needs = [\"a\"]\n")))
         },
         execute: |run| {
-            run.events("b", 1)?;
-            run.events("a", 1)?;
-            run.up_and_down(&["a", "b"])
+            run.wait_for_events("b", 1)?;
+            run.wait_for_events("a", 1)?;
+            run.expect_up_and_shut_down(&["a", "b"])
         },
         ..Scenario::PLAIN
     },
@@ -76,12 +76,12 @@ pub const MORE_SCENARIOS: &[Scenario] = &[
         name: "small",
         plan: || Plan::new("small").table(&service("a", "")),
         execute: |run| {
-            run.events("a", 1)?;
-            run.kill_one("sleep")?;
-            run.events("a", 2)?;
+            run.wait_for_events("a", 1)?;
+            run.kill_child("sleep")?;
+            run.wait_for_events("a", 2)?;
             run.signal(libc::SIGUSR1);
-            run.until("the status table", |node| node.read("out").contains("units up"))?;
-            run.up_and_down(&["a"])
+            run.wait_until("the status table", |node| node.read("out").contains("units up"))?;
+            run.expect_up_and_shut_down(&["a"])
         },
         entry: "sh -c 'mount -t tmpfs -o ro none /run && exec \"$@\"' sh setpriv --bounding-set=-all --inh-caps=-all {}",
         ..Scenario::PLAIN
@@ -90,10 +90,10 @@ pub const MORE_SCENARIOS: &[Scenario] = &[
         name: "child",
         plan: || Plan::new("child").not_pid_1().table(&service("a", "")),
         execute: |run| {
-            run.events("a", 1)?;
-            run.kill_one("sleep")?;
-            run.events("a", 2)?;
-            run.up_and_down(&["a"])
+            run.wait_for_events("a", 1)?;
+            run.kill_child("sleep")?;
+            run.wait_for_events("a", 2)?;
+            run.expect_up_and_shut_down(&["a"])
         },
         ..Scenario::PLAIN
     },
@@ -101,8 +101,8 @@ pub const MORE_SCENARIOS: &[Scenario] = &[
         name: "stubborn",
         plan: || Plan::new("stubborn").table(&format!("{DEAF}stop-timeout = \"300ms\"\n")),
         execute: |run| {
-            run.events("deaf", 1)?;
-            run.down(libc::SIGTERM)
+            run.wait_for_events("deaf", 1)?;
+            run.shut_down(libc::SIGTERM)
         },
         // The status is 1 because a unit had to be killed.
         statuses: &[1],
@@ -112,11 +112,11 @@ pub const MORE_SCENARIOS: &[Scenario] = &[
         name: "impatient",
         plan: || Plan::new("impatient").table(&format!("{DEAF}stop-timeout = \"60s\"\n")),
         execute: |run| {
-            run.events("deaf", 1)?;
+            run.wait_for_events("deaf", 1)?;
             // The second signal shortens the shutdown, and the third one kills all units.
             for reaction in ["shutting down", "asked again"] {
                 run.signal(libc::SIGTERM);
-                run.until("it is heard", |node| node.read("out").contains(reaction))?;
+                run.wait_until("it is heard", |node| node.read("out").contains(reaction))?;
             }
             run.signal(libc::SIGTERM);
             run.end()
@@ -128,9 +128,9 @@ pub const MORE_SCENARIOS: &[Scenario] = &[
         name: "last-good",
         plan: || Plan::new("last-good").table(&service("a", "")).arguments(&["--mode", "appliance"]),
         execute: |run| {
-            run.events("a", 1)?;
-            run.settled(1)?;
-            run.down(RTMIN + 4)
+            run.wait_for_events("a", 1)?;
+            run.wait_for_children(1)?;
+            run.shut_down(RTMIN + 4)
         },
         // In a pid namespace, reboot(2) kills PID 1 by SIGINT for a power-off.
         statuses: &[130],
@@ -151,9 +151,9 @@ pub const MORE_SCENARIOS: &[Scenario] = &[
             Plan::new("wrap").arguments(&arguments)
         },
         execute: |run| {
-            run.events("up", 1)?;
+            run.wait_for_events("up", 1)?;
             run.signal(libc::SIGUSR1);
-            run.events("winch", 1)?;
+            run.wait_for_events("winch", 1)?;
             drop(fs::write(run.node.dir.join("go"), ""));
             run.end()
         },
@@ -163,27 +163,27 @@ pub const MORE_SCENARIOS: &[Scenario] = &[
         name: "rescue",
         plan: || Plan::new("rescue").table(&service("a", "")).arguments(&["--drill"]),
         execute: |run| {
-            run.events("a", 1)?;
-            run.settled(1)?;
+            run.wait_for_events("a", 1)?;
+            run.wait_for_children(1)?;
             // RTMAX - 1 makes PID 1 access an invalid address.
             run.signal(RTMAX - 1);
             // PID 1 cannot recover without a saved snapshot. In that case it must have logged the failure to save one.
             let has_no_snapshot = |node: &Node| node.read("out").contains("unable to keep a snapshot");
             let only_reaps = |node: &Node| node.read("out").contains("; keeping the children and reaping");
-            run.until("it went on", |node| {
+            run.wait_until("it went on", |node| {
                 node.read("out").contains("it had broken") || (has_no_snapshot(node) && only_reaps(node))
             })?;
             if only_reaps(&run.node) {
-                run.settled(1)?;
-                return run.down(libc::SIGTERM);
+                run.wait_for_children(1)?;
+                return run.shut_down(libc::SIGTERM);
             }
-            run.settled(1)?;
-            run.kill_one("sleep")?;
-            run.events("a", 2)?;
+            run.wait_for_children(1)?;
+            run.kill_child("sleep")?;
+            run.wait_for_events("a", 2)?;
             if count(&run.node.read("out"), "a is up after") > 2 {
                 return Err(crate::scenario::Deviation::TimedOut("two starts".to_owned()));
             }
-            run.up_and_down(&["a"])
+            run.expect_up_and_shut_down(&["a"])
         },
         statuses: &[0, 70],
         injected_faults: 1,

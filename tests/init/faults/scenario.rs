@@ -74,7 +74,7 @@ pub struct Run {
 
 impl Run {
     /// Waits until `holds`. Fails after the timeout, or if PID 1 exits.
-    pub fn until(&mut self, what: &str, holds: impl FnMut(&Node) -> bool) -> Result<(), Deviation> {
+    pub fn wait_until(&mut self, what: &str, holds: impl FnMut(&Node) -> bool) -> Result<(), Deviation> {
         self.within(kit::SOON, what, holds)
     }
 
@@ -97,8 +97,8 @@ impl Run {
     }
 
     /// Waits until the units have written `word` this many times, and not more often.
-    pub fn events(&mut self, word: &str, times: usize) -> Result<(), Deviation> {
-        self.until(&format!("{word} {times} times"), |node| count(&node.read("events"), word) >= times)?;
+    pub fn wait_for_events(&mut self, word: &str, times: usize) -> Result<(), Deviation> {
+        self.wait_until(&format!("{word} {times} times"), |node| count(&node.read("events"), word) >= times)?;
         let seen = count(&self.node.read("events"), word);
         if seen == times { Ok(()) } else { Err(Deviation::TimedOut(format!("{word} {times} times, but {seen}"))) }
     }
@@ -114,14 +114,14 @@ impl Run {
     }
 
     /// Kills a child of PID 1 with this name, and waits until it is reaped.
-    pub fn kill_one(&mut self, name: &str) -> Result<(), Deviation> {
+    pub fn kill_child(&mut self, name: &str) -> Result<(), Deviation> {
         let mut found = 0;
-        self.until(&format!("{name} runs"), |node| {
+        self.wait_until(&format!("{name} runs"), |node| {
             found = kit::children(node.pid).into_iter().find(|pid| kit::fact(*pid, "Name") == name).unwrap_or(0);
             found != 0
         })?;
         let _ = send(found, libc::SIGKILL);
-        self.until(&format!("{name} is reaped"), |_| !fs::exists(format!("/proc/{found}")).unwrap_or(false))
+        self.wait_until(&format!("{name} is reaped"), |_| !fs::exists(format!("/proc/{found}")).unwrap_or(false))
     }
 
     /// Queues a request for the first unit.
@@ -140,7 +140,7 @@ impl Run {
         for _ in 0..4 {
             let before = times(&self.node);
             self.signal(signal);
-            self.until(&format!("done or {refused}"), |node| done(node) || times(node) > before)?;
+            self.wait_until(&format!("done or {refused}"), |node| done(node) || times(node) > before)?;
             if done(&self.node) {
                 return Ok(());
             }
@@ -149,22 +149,23 @@ impl Run {
     }
 
     /// Waits until PID 1 has this many children and no zombie. logd does not count.
-    pub fn settled(&mut self, processes: usize) -> Result<(), Deviation> {
-        let logd = usize::from(!self.has_logged("units write to our output"));
-        self.until(&format!("{processes} processes beside logd and no zombie"), |node| {
-            kit::zombies(node.pid) == 0 && kit::children(node.pid).len() == processes + logd
+    pub fn wait_for_children(&mut self, processes: usize) -> Result<(), Deviation> {
+        let has_logd = !self.has_logged("units write to our output");
+        let expected = if has_logd { processes + 1 } else { processes };
+        self.wait_until(&format!("{processes} processes beside logd and no zombie"), |node| {
+            kit::zombies(node.pid) == 0 && kit::children(node.pid).len() == expected
         })
     }
 
     /// Waits until the status document shows these units as up. Returns at once if PID 1 has logged that it has no
     /// directory for the document.
-    pub fn shown_up(&mut self, units: &[&str]) -> Result<(), Deviation> {
+    pub fn wait_until_shown_up(&mut self, units: &[&str]) -> Result<(), Deviation> {
         if self.has_logged("status is in the log alone") {
             return Ok(());
         }
         for unit in units {
             let name = format!("{{\"name\":\"{unit}\"");
-            self.until(&format!("{unit} is up in the status document"), |node| {
+            self.wait_until(&format!("{unit} is up in the status document"), |node| {
                 let status = fs::read_to_string(status_path(node)).unwrap_or_default();
                 status.lines().any(|line| line.starts_with(&name) && line.contains("\"state\":\"up\""))
             })?;
@@ -183,16 +184,16 @@ impl Run {
     }
 
     /// Sends a signal, and waits until the node has exited.
-    pub fn down(&mut self, signal: i32) -> Result<i32, Deviation> {
+    pub fn shut_down(&mut self, signal: i32) -> Result<i32, Deviation> {
         self.signal(signal);
         self.end()
     }
 
     /// Checks that these units are up and no other process is left, and shuts the node down.
-    pub fn up_and_down(&mut self, units: &[&str]) -> Result<i32, Deviation> {
-        self.settled(units.len())?;
-        self.shown_up(units)?;
-        self.down(libc::SIGTERM)
+    pub fn expect_up_and_shut_down(&mut self, units: &[&str]) -> Result<i32, Deviation> {
+        self.wait_for_children(units.len())?;
+        self.wait_until_shown_up(units)?;
+        self.shut_down(libc::SIGTERM)
     }
 }
 
@@ -229,10 +230,10 @@ pub const SCENARIOS: &[Scenario] = &[
             Plan::new("start").table(&table)
         },
         execute: |run| {
-            run.events("b", 1)?;
-            run.events("once", 1)?;
-            run.events("a", 1)?;
-            run.up_and_down(&["a", "b"])
+            run.wait_for_events("b", 1)?;
+            run.wait_for_events("once", 1)?;
+            run.wait_for_events("a", 1)?;
+            run.expect_up_and_shut_down(&["a", "b"])
         },
         ..Scenario::PLAIN
     },
@@ -240,10 +241,10 @@ pub const SCENARIOS: &[Scenario] = &[
         name: "crash",
         plan: || Plan::new("crash").table(&service("a", "")),
         execute: |run| {
-            run.events("a", 1)?;
-            run.kill_one("sleep")?;
-            run.events("a", 2)?;
-            run.up_and_down(&["a"])
+            run.wait_for_events("a", 1)?;
+            run.kill_child("sleep")?;
+            run.wait_for_events("a", 2)?;
+            run.expect_up_and_shut_down(&["a"])
         },
         ..Scenario::PLAIN
     },
@@ -251,13 +252,13 @@ pub const SCENARIOS: &[Scenario] = &[
         name: "request",
         plan: || Plan::new("request").table(&service("a", "")),
         execute: |run| {
-            run.events("a", 1)?;
-            run.settled(1)?;
+            run.wait_for_events("a", 1)?;
+            run.wait_for_children(1)?;
             run.ask(Operation::Stop);
-            run.settled(0)?;
+            run.wait_for_children(0)?;
             run.ask(Operation::Start);
-            run.events("a", 2)?;
-            run.up_and_down(&["a"])
+            run.wait_for_events("a", 2)?;
+            run.expect_up_and_shut_down(&["a"])
         },
         ..Scenario::PLAIN
     },
@@ -271,10 +272,10 @@ pub const SCENARIOS: &[Scenario] = &[
             Plan::new("orphans").table(&format!("[unit.a]\nexec = [\"sh\", \"-c\", \"{exec}\"]\n{STOP_TIMEOUT}"))
         },
         execute: |run| {
-            run.events("orphan", 1)?;
-            run.settled(2)?;
-            let status = run.down(libc::SIGTERM)?;
-            run.events("bye", 1).map_err(|end| match end {
+            run.wait_for_events("orphan", 1)?;
+            run.wait_for_children(2)?;
+            let status = run.shut_down(libc::SIGTERM)?;
+            run.wait_for_events("bye", 1).map_err(|end| match end {
                 Deviation::Exited(_) => Deviation::TimedOut("the orphan could not say bye".to_owned()),
                 end => end,
             })?;
@@ -290,24 +291,24 @@ pub const SCENARIOS: &[Scenario] = &[
             Plan::new("logd").table(&format!("[unit.a]\nexec = [\"sh\", \"-c\", \"{talk}\"]\n{STOP_TIMEOUT}"))
         },
         execute: |run| {
-            run.events("one", 1)?;
+            run.wait_for_events("one", 1)?;
             // If the injected error kept logd from starting, the unit writes to the output of PID 1.
             let has_logd = !run.has_logged("units write to our output");
             let file = if has_logd { "log/cluster-os/a.log" } else { "out" };
             let line_count = |node: &Node, word: &str| {
                 node.read(file).lines().filter(|line| line.ends_with(&format!(" {word}")) || *line == word).count()
             };
-            run.until("the first line", |node| line_count(node, "one") == 1)?;
+            run.wait_until("the first line", |node| line_count(node, "one") == 1)?;
             if has_logd {
-                run.kill_one("logd")?;
+                run.kill_child("logd")?;
             }
             drop(fs::write(run.node.dir.join("go"), ""));
-            run.until("the second line", |node| line_count(node, "two") == 1)?;
-            run.settled(1)?;
+            run.wait_until("the second line", |node| line_count(node, "two") == 1)?;
+            run.wait_for_children(1)?;
             if line_count(&run.node, "one") != 1 {
                 return Err(Deviation::TimedOut("the first line once".to_owned()));
             }
-            run.down(libc::SIGTERM)
+            run.shut_down(libc::SIGTERM)
         },
         ..Scenario::PLAIN
     },
@@ -315,14 +316,14 @@ pub const SCENARIOS: &[Scenario] = &[
         name: "status",
         plan: || Plan::new("status").table(&service("a", "")),
         execute: |run| {
-            run.events("a", 1)?;
-            run.settled(1)?;
-            run.shown_up(&["a"])?;
+            run.wait_for_events("a", 1)?;
+            run.wait_for_children(1)?;
+            run.wait_until_shown_up(&["a"])?;
             drop(fs::remove_file(status_path(&run.node)));
             run.signal(libc::SIGUSR1);
-            run.until("the status table", |node| node.read("out").contains("units up"))?;
-            run.shown_up(&["a"])?;
-            run.down(libc::SIGTERM)
+            run.wait_until("the status table", |node| node.read("out").contains("units up"))?;
+            run.wait_until_shown_up(&["a"])?;
+            run.shut_down(libc::SIGTERM)
         },
         ..Scenario::PLAIN
     },
@@ -340,12 +341,12 @@ pub const SCENARIOS: &[Scenario] = &[
             let cannot_notify = |node: &Node| {
                 ["cannot say that it is ready", "no unit can notify"].iter().any(|text| node.read("out").contains(text))
             };
-            run.until("b has started", |node| cannot_notify(node) || count(&node.read("events"), "b") == 1)?;
+            run.wait_until("b has started", |node| cannot_notify(node) || count(&node.read("events"), "b") == 1)?;
             if !cannot_notify(&run.node) {
-                run.settled(2)?;
-                run.shown_up(&["a", "b"])?;
+                run.wait_for_children(2)?;
+                run.wait_until_shown_up(&["a", "b"])?;
             }
-            run.down(libc::SIGTERM)
+            run.shut_down(libc::SIGTERM)
         },
         ..Scenario::PLAIN
     },
@@ -374,8 +375,10 @@ pub const SCENARIOS: &[Scenario] = &[
         plan: || Plan::new("pause").arguments(&["-P"]),
         execute: |run| {
             // PID 1 has blocked all signals, and sleeps.
-            run.until("it waits", |node| node.fact("SigBlk").starts_with('f') && node.fact("State").starts_with('S'))?;
-            run.down(libc::SIGTERM)
+            run.wait_until("it waits", |node| {
+                node.fact("SigBlk").starts_with('f') && node.fact("State").starts_with('S')
+            })?;
+            run.shut_down(libc::SIGTERM)
         },
         ..Scenario::PLAIN
     },
@@ -383,9 +386,9 @@ pub const SCENARIOS: &[Scenario] = &[
         name: "machine",
         plan: || Plan::new("machine").table(&service("a", "")).arguments(&["--mode", "appliance"]),
         execute: |run| {
-            run.events("a", 1)?;
-            run.settled(1)?;
-            run.down(RTMIN + 4)
+            run.wait_for_events("a", 1)?;
+            run.wait_for_children(1)?;
+            run.shut_down(RTMIN + 4)
         },
         // In a pid namespace, reboot(2) kills PID 1 by SIGINT for a power-off.
         statuses: &[130],
@@ -395,17 +398,17 @@ pub const SCENARIOS: &[Scenario] = &[
         name: "reload",
         plan: || Plan::new("reload").table(&(service("a", "") + &service("b", ""))),
         execute: |run| {
-            run.events("a", 1)?;
-            run.events("b", 1)?;
-            run.settled(2)?;
+            run.wait_for_events("a", 1)?;
+            run.wait_for_events("b", 1)?;
+            run.wait_for_children(2)?;
             let table = (service("a", "") + &service("c", "")).replace('@', &run.node.dir.display().to_string());
             drop(fs::write(run.node.dir.join("units.toml"), table));
             run.signal_with_retry(libc::SIGHUP, "unable to reload the unit table", |node| {
                 count(&node.read("events"), "c") == 1
             })?;
-            run.settled(2)?;
-            run.events("a", 1)?;
-            run.up_and_down(&["a", "c"])
+            run.wait_for_children(2)?;
+            run.wait_for_events("a", 1)?;
+            run.expect_up_and_shut_down(&["a", "c"])
         },
         ..Scenario::PLAIN
     },
@@ -413,14 +416,14 @@ pub const SCENARIOS: &[Scenario] = &[
         name: "renewal",
         plan: || Plan::new("renewal").table(&service("a", "")),
         execute: |run| {
-            run.events("a", 1)?;
-            run.settled(1)?;
+            run.wait_for_events("a", 1)?;
+            run.wait_for_children(1)?;
             let went_on = |node: &Node| node.read("out").contains("went on as version");
             run.signal_with_retry(libc::SIGUSR2, "unable to go on as", went_on)?;
-            run.settled(1)?;
-            run.kill_one("sleep")?;
-            run.events("a", 2)?;
-            run.up_and_down(&["a"])
+            run.wait_for_children(1)?;
+            run.kill_child("sleep")?;
+            run.wait_for_events("a", 2)?;
+            run.expect_up_and_shut_down(&["a"])
         },
         ..Scenario::PLAIN
     },
@@ -431,19 +434,19 @@ pub const SCENARIOS: &[Scenario] = &[
             Plan::new("cgroup").table(&format!("[unit.a]\nexec = [\"sh\", \"-c\", \"{exec}\"]\n{STOP_TIMEOUT}"))
         },
         execute: |run| {
-            run.events("a", 1)?;
-            run.settled(2)?;
+            run.wait_for_events("a", 1)?;
+            run.wait_for_children(2)?;
             // A process in another session can only be found by its cgroup. A log line about cgroups means that the
             // injected error has left the unit without one.
             if !run.has_logged("cgroup") {
                 run.ask(Operation::Stop);
-                run.settled(0)?;
+                run.wait_for_children(0)?;
                 run.ask(Operation::Start);
-                run.events("a", 2)?;
-                run.settled(2)?;
+                run.wait_for_events("a", 2)?;
+                run.wait_for_children(2)?;
             }
-            run.shown_up(&["a"])?;
-            run.down(libc::SIGTERM)
+            run.wait_until_shown_up(&["a"])?;
+            run.shut_down(libc::SIGTERM)
         },
         environment: Environment::Cgroup,
         ..Scenario::PLAIN
@@ -455,20 +458,20 @@ pub const SCENARIOS: &[Scenario] = &[
             Plan::new("upkeep").table(&service("a", more))
         },
         execute: |run| {
-            run.events("a", 1)?;
+            run.wait_for_events("a", 1)?;
             drop(fs::write(run.node.dir.join("go"), ""));
-            run.shown_up(&["a"])?;
-            run.settled(1)?;
-            run.kill_one("sleep")?;
-            run.events("a", 2)?;
+            run.wait_until_shown_up(&["a"])?;
+            run.wait_for_children(1)?;
+            run.kill_child("sleep")?;
+            run.wait_for_events("a", 2)?;
             // If there is no memory to fork the finish command, PID 1 skips it and logs that: a stop
             // must not wait for memory.
             let finished = |node: &Node| {
                 count(&node.read("events"), "fin") == 1
                     || node.read("out").contains("unable to run the finish command of a")
             };
-            run.until("fin, or that there is none", finished)?;
-            run.up_and_down(&["a"])
+            run.wait_until("fin, or that there is none", finished)?;
+            run.expect_up_and_shut_down(&["a"])
         },
         ..Scenario::PLAIN
     },
@@ -481,18 +484,18 @@ pub const SCENARIOS: &[Scenario] = &[
             ))
         },
         execute: |run| {
-            run.events("a", 1)?;
-            run.settled(1)?;
+            run.wait_for_events("a", 1)?;
+            run.wait_for_children(1)?;
             // PID 1 forwards signals only to units that are up. It may mark the unit as up long after the unit has
             // written its event.
             let up =
                 |node: &Node| node.unit("a").contains("\"state\":\"up\"") || node.read("out").contains("a is up after");
-            run.until("a is up", up)?;
+            run.wait_until("a is up", up)?;
             run.signal(libc::SIGWINCH);
-            run.events("winch", 1)?;
+            run.wait_for_events("winch", 1)?;
             run.ask(Operation::Reload);
-            run.events("hup", 1)?;
-            run.up_and_down(&["a"])
+            run.wait_for_events("hup", 1)?;
+            run.expect_up_and_shut_down(&["a"])
         },
         ..Scenario::PLAIN
     },
@@ -513,8 +516,8 @@ pub const SCENARIOS: &[Scenario] = &[
             Plan::new("deaf").arguments(&["--kill-after", "300ms", "--", "sh", "-c", script])
         },
         execute: |run| {
-            run.events("deaf", 1)?;
-            run.down(libc::SIGTERM)
+            run.wait_for_events("deaf", 1)?;
+            run.shut_down(libc::SIGTERM)
         },
         statuses: &[137],
         ..Scenario::PLAIN

@@ -46,7 +46,7 @@ const INFALLIBLE_CALLS: &[i64] = &[
 
 /// Traces `pid`, a shell that will execute `program`, until it exits. Calls `ready` once the tracer is attached. The
 /// children of `pid` are not traced.
-pub fn follow(pid: i32, program: &Path, fault: Option<Fault>, ready: impl FnOnce()) -> Result<Trace, Errno> {
+pub fn trace(pid: i32, program: &Path, fault: Option<Fault>, ready: impl FnOnce()) -> Result<Trace, Errno> {
     let pid = Pid::from_raw(pid);
     ptrace::seize(pid, Options::PTRACE_O_TRACESYSGOOD | Options::PTRACE_O_TRACEEXEC | Options::PTRACE_O_EXITKILL)?;
     ready();
@@ -56,7 +56,7 @@ pub fn follow(pid: i32, program: &Path, fault: Option<Fault>, ready: impl FnOnce
     // Whether the next syscall stop is the exit of a call.
     let mut inside = false;
     // The calls of rt_sigprocmask since the last exec.
-    let mut masks = 0;
+    let mut sigprocmask_calls = 0;
     // The error that the current call will return.
     let mut injected_errno = None;
     loop {
@@ -66,10 +66,12 @@ pub fn follow(pid: i32, program: &Path, fault: Option<Fault>, ready: impl FnOnce
                 inside = true;
                 let mut registers = ptrace::getregs(pid)?;
                 let call = registers.orig_rax.cast_signed();
-                masks += usize::from(call == libc::SYS_rt_sigprocmask);
+                if call == libc::SYS_rt_sigprocmask {
+                    sigprocmask_calls += 1;
+                }
                 // The program sets its signal mask twice: at its entry point, and first thing in `main`. Counting
                 // starts at the second time.
-                if masks >= 2
+                if sigprocmask_calls >= 2
                     && !INFALLIBLE_CALLS.contains(&call)
                     && !cannot_fail(pid, call, registers.rdi, registers.rsi)
                 {
@@ -104,7 +106,7 @@ pub fn follow(pid: i32, program: &Path, fault: Option<Fault>, ready: impl FnOnce
                 // This ptrace stop is inside execve. The startup calls of libc are skipped again.
                 runs_program = is_program;
                 inside = true;
-                masks = 0;
+                sigprocmask_calls = 0;
             }
             Ok(WaitStatus::Stopped(_, stopped)) => signal = Some(stopped),
             Ok(WaitStatus::Exited(..) | WaitStatus::Signaled(..)) | Err(Errno::ECHILD) => return Ok(trace),
@@ -121,9 +123,11 @@ pub fn follow(pid: i32, program: &Path, fault: Option<Fault>, ready: impl FnOnce
 /// Whether this call cannot fail. On Linux close(2) never fails for a directory, which has no `flush` operation; the
 /// standard library relies on that. Getting or setting descriptor flags fails only if the descriptor is not open.
 fn cannot_fail(pid: Pid, call: i64, fd: u64, command: u64) -> bool {
-    let is_directory = || std::fs::metadata(format!("/proc/{pid}/fd/{fd}")).is_ok_and(|open| open.is_dir());
-    let is_flags_command = || [libc::F_GETFD, libc::F_SETFD].iter().any(|one| u64::try_from(*one) == Ok(command));
-    (call == libc::SYS_close && is_directory()) || (call == libc::SYS_fcntl && is_flags_command())
+    match call {
+        libc::SYS_close => std::fs::metadata(format!("/proc/{pid}/fd/{fd}")).is_ok_and(|open| open.is_dir()),
+        libc::SYS_fcntl => matches!(i32::try_from(command), Ok(libc::F_GETFD | libc::F_SETFD)),
+        _ => false,
+    }
 }
 
 /// Continues the process. It stops at system calls only while it runs `program`.

@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::{LogDirectory, Logd, reading, wait_until};
+use super::{LogDirectory, Logd, read_in_background, wait_until};
 
 /// Runs logd with `CLUSTEROS_LOG=output` on pipes that contain these texts. Returns its stdout and its stderr.
 #[track_caller]
@@ -17,7 +17,10 @@ fn streams(test: &str, output: &str, texts: &[(&str, &str)]) -> [String; 2] {
     let mut command = Command::new(super::program());
     command.env("CLUSTEROS_LOG", output);
     let mut logd = Logd::start_by(command, directory.0.path(), Stdio::piped(), &pipes, None);
-    let streams = [reading(logd.0.stdout.take().expect("piped")), reading(logd.0.stderr.take().expect("piped"))];
+    let streams = [
+        read_in_background(logd.0.stdout.take().expect("piped")),
+        read_in_background(logd.0.stderr.take().expect("piped")),
+    ];
     for (mut writer, (_, text)) in writers.into_iter().zip(texts) {
         writer.write_all(text.as_bytes()).expect("written");
     }
@@ -49,8 +52,8 @@ fn json_output_wraps_all_lines_but_those_of_bare_units() {
     let mut lines: Vec<_> = stdout.lines().map(|line| line.split_once("Z\",").map_or(line, |(_, rest)| rest)).collect();
     lines.sort_unstable();
     let expected = [r#""unit":"db","message":"a \"b\""}"#, r#""unit":"init","level":"info","message":"up"}"#, "{}"];
-    assert_eq!(lines, expected.into());
-    assert_eq!(&*stderr, "");
+    assert_eq!(lines, expected);
+    assert_eq!(stderr, "");
 }
 
 #[test]
@@ -65,7 +68,7 @@ fn a_partial_line_of_a_bare_unit_does_not_time_out() {
     let directory = LogDirectory::new("pause");
     let [(from_api, mut api), (from_clock, mut clock)] = [pipe().expect("a pipe"), pipe().expect("a pipe")];
     let mut logd = Logd::start(directory.0.path(), Stdio::piped(), &[(&from_api, API.0), (&from_clock, "clock")]);
-    let shown = reading(logd.0.stdout.take().expect("piped"));
+    let shown = read_in_background(logd.0.stdout.take().expect("piped"));
 
     api.write_all(b"{\"a\":").expect("written");
     clock.write_all(b"tick").expect("written");
@@ -100,7 +103,9 @@ fn burst_to_a_slow_reader(test: &str, options: &[&str], limit: Duration) -> (usi
         if is_slow {
             thread::park_timeout(Duration::from_millis(10));
         }
-        if output.by_ref().take(if is_slow { 5 } else { 4096 }).read_to_end(&mut shown).expect("read") == 0 {
+        let chunk_bytes = if is_slow { 5 } else { 4096 };
+        let bytes_read = output.by_ref().take(chunk_bytes).read_to_end(&mut shown).expect("read");
+        if bytes_read == 0 {
             break;
         }
         longest_pause = longest_pause.max(last_read.elapsed());
@@ -145,13 +150,13 @@ fn a_slow_console_holds_up_no_unit() {
     assert!(lines < 1500);
 }
 
-/// Writes `count` lines of 1000 bytes through a logd that cannot write log files. Calls `may_read` with logd and the
-/// writing thread, and only then reads logd's output, which it returns.
+/// Writes `count` lines of 1000 bytes through a logd that cannot write log files. Returns logd's output,
+/// which is not read until `delay_reader` has returned. That function gets logd and the writing thread.
 fn burst_without_files(
     test: &str,
     options: &[&str],
     count: usize,
-    may_read: impl Fn(&Logd, &thread::JoinHandle<()>),
+    delay_reader: impl Fn(&Logd, &thread::JoinHandle<()>),
 ) -> String {
     let directory = LogDirectory::new(test);
     let dir = directory.0.path().join("logs");
@@ -163,7 +168,7 @@ fn burst_without_files(
     // Each line is one write, because a pause within a line would end it.
     let line = format!("{}\n", "x".repeat(999));
     let writing = thread::spawn(move || (0..count).for_each(|_| writer.write_all(line.as_bytes()).expect("written")));
-    may_read(&logd, &writing);
+    delay_reader(&logd, &writing);
     let mut shown = String::new();
     logd.0.stdout.take().expect("piped").read_to_string(&mut shown).expect("read");
     assert_eq!(logd.wait_for_exit().code(), Some(0));

@@ -124,7 +124,7 @@ fn wait_until(what: &str, holds: impl FnMut() -> bool) {
 }
 
 /// Reads this output in a thread, so that logd's standard output never blocks. The text is sent at EOF.
-fn reading(mut shown: impl Read + Send + 'static) -> mpsc::Receiver<String> {
+fn read_in_background(mut shown: impl Read + Send + 'static) -> mpsc::Receiver<String> {
     let (send, receive) = mpsc::channel();
     thread::spawn(move || {
         let mut text = Vec::new();
@@ -153,7 +153,7 @@ fn lines_are_shown_and_kept() {
     let (init, mut to_init) = pipe().expect("a pipe");
     let (gossip, mut to_gossip) = pipe().expect("a pipe");
     let mut logd = Logd::start(directory.0.path(), Stdio::piped(), &[(&init, "init"), (&gossip, "gossip")]);
-    let shown = reading(logd.0.stdout.take().expect("piped"));
+    let shown = read_in_background(logd.0.stdout.take().expect("piped"));
 
     to_init.write_all(b"init: info: up\n\x1b[31mred\n").expect("written");
     to_gossip.write_all(b"no newline at the end").expect("written");
@@ -186,8 +186,9 @@ fn startup_memory_is_returned_to_the_kernel() {
     };
 
     wait_until("it has started", || directory.lines("a.log") == ["first"]);
-    // The share is 40 to 65 %, since the page cache decides how much of the program a page fault maps again. The build
-    // for musl peaks at 350 kB, and has too little to give back.
+    // logd gives back memory until its RSS is well below its peak. The share varies from 40 to 65 %, since the page
+    // cache decides how much of the program a page fault maps again. The build for musl is exempt: it peaks at 350 kB,
+    // and has too little to give back.
     wait_until("a fifth of its peak is given back", || {
         let is_below_four_fifths = 5 * size("VmRSS:") < 4 * size("VmHWM:");
         is_below_four_fifths || size("VmRSS:") <= 360
@@ -402,7 +403,7 @@ fn a_logd_that_cannot_create_a_thread_leaves_the_lines_to_the_next() {
     );
 
     let mut second = Logd::start(directory.0.path(), Stdio::piped(), &[(&reader, "a")]);
-    let shown = reading(second.0.stdout.take().expect("piped"));
+    let shown = read_in_background(second.0.stdout.take().expect("piped"));
     drop(writer);
 
     assert_eq!(second.wait_for_exit().code(), Some(0));
@@ -417,7 +418,7 @@ fn an_unwritable_directory_is_reported_once_and_lines_still_reach_stdout() {
     let (reader, mut writer) = pipe().expect("a pipe");
     let (other, mut second) = pipe().expect("a pipe");
     let mut logd = Logd::start(&dir, Stdio::piped(), &[(&reader, "a"), (&other, "b")]);
-    let shown = reading(logd.0.stdout.take().expect("piped"));
+    let shown = read_in_background(logd.0.stdout.take().expect("piped"));
 
     writeln!(second, "too").expect("written");
     for number in 0..100 {
@@ -447,7 +448,7 @@ fn a_link_in_place_of_a_log_file_is_not_followed() {
     std::os::unix::fs::symlink("/dev/full", directory.0.path().join("link.log")).expect("linked");
     let (reader, mut writer) = pipe().expect("a pipe");
     let mut logd = Logd::start(directory.0.path(), Stdio::piped(), &[(&reader, "link")]);
-    let shown = reading(logd.0.stdout.take().expect("piped"));
+    let shown = read_in_background(logd.0.stdout.take().expect("piped"));
 
     writer.write_all(b"one\n").expect("written");
     drop(writer);
@@ -467,7 +468,7 @@ fn lines_of_different_units_are_never_torn() {
     let bare = names.map(|name| format!("{name}:1048576:1:bare"));
     let given: Vec<_> = pipes.iter().zip(&bare).map(|((reader, _), name)| (reader, name.as_str())).collect();
     let mut logd = Logd::start(directory.0.path(), Stdio::piped(), &given);
-    let shown = reading(logd.0.stdout.take().expect("piped"));
+    let shown = read_in_background(logd.0.stdout.take().expect("piped"));
 
     let writers: Vec<_> = pipes
         .into_iter()
@@ -543,7 +544,7 @@ fn full_disk(directory: &LogDirectory) {
     fs::write(directory.0.path().join("filler"), vec![0; 48 * 1024]).expect("filled");
     let (reader, mut writer) = pipe().expect("a pipe");
     let mut logd = Logd::start(directory.0.path(), Stdio::piped(), &[(&reader, "a")]);
-    let shown = reading(logd.0.stdout.take().expect("piped"));
+    let shown = read_in_background(logd.0.stdout.take().expect("piped"));
     let line = "x".repeat(999);
 
     // logd reads the last line only after it has tried to write all others.

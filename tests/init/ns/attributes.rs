@@ -25,6 +25,11 @@ fn with_accounts() -> String {
         .to_owned()
 }
 
+/// Like [`with_accounts`], but then starts the init by the command `launcher`.
+fn with_accounts_and(launcher: &str) -> String {
+    with_accounts().replacen("sh {}", &format!("sh {launcher}"), 1)
+}
+
 /// A table with a unit that prints its attributes. `keys` are more keys of the unit.
 fn printing_unit(keys: &str) -> String {
     format!("[unit.web]\nexec = [\"sh\", \"-c\", {PRINT_ATTRIBUTES:?}]\ntype = \"oneshot\"\n{keys}\n")
@@ -97,10 +102,13 @@ fn setting_a_user_drops_capabilities_and_inherited_groups() {
         let empty_sets = ["CapPrm:\t0000000000000000", "CapEff:\t0000000000000000", "CapAmb:\t0000000000000000"];
         // Root keeps its permitted and effective capabilities.
         let expected_empty = if id.starts_with("uid=0") { &empty_sets[2..] } else { &empty_sets[..] };
-        for line in [id].iter().chain(expected_empty) {
+        assert!(seen.contains(id), "{keys}: {id} is not in\n{seen}");
+        for line in expected_empty {
             assert!(seen.contains(line), "{keys}: {line} is not in\n{seen}");
         }
-        assert!(home.is_none_or(|home| seen.contains(home)), "{seen}");
+        if let Some(home) = home {
+            assert!(seen.contains(home), "{seen}");
+        }
     }
 }
 
@@ -124,13 +132,10 @@ fn an_environment_file_is_read_at_each_start() {
     let table =
         printing_unit("env-file = \"@/more.env\"\nenv = { OWN = \"mine\" }\nuser = \"www\"\nbackoff = \"50ms\"");
     let write = format!(
-        "sh -c 'umask 077; printf \"{}\" > @/more.env && exec \"$@\"' sh ",
+        "sh -c 'umask 077; printf \"{}\" > @/more.env && exec \"$@\"' sh {{}}",
         text.replace('\n', "\\n").replace('\'', "'\\''")
     );
-    let node = Plan::new("envfile")
-        .table(&table)
-        .started_as(&with_accounts().replacen("sh {}", &format!("sh {write}{{}}"), 1))
-        .start();
+    let node = Plan::new("envfile").table(&table).started_as(&with_accounts_and(&write)).start();
 
     // The error names the bad line, and nothing is started.
     node.wait_for("out", "unable to start web: env-file");
@@ -227,8 +232,8 @@ fn every_failure_is_named_and_nothing_runs() {
         let table = format!("[unit.web]\nexec = [\"touch\", \"@/ran\"]\n{keys}\n");
         // sudo gives root a supplementary group. Without `--clear-groups`, PID 1 would fail earlier, when it drops that
         // group.
-        let setpriv = format!("sh setpriv --clear-groups --bounding-set=-{dropped} {{}}");
-        let without = with_accounts().replacen("sh {}", &setpriv, 1);
+        let setpriv = format!("setpriv --clear-groups --bounding-set=-{dropped} {{}}");
+        let without = with_accounts_and(&setpriv);
         let node = Plan::new("unable").table(&table).started_as(&without).start();
 
         node.wait_for("out", &format!("unable to start web: {cause}"));
@@ -247,7 +252,7 @@ fn a_secret_is_in_the_environment_of_its_unit_alone() {
     );
     let files = "sh -c 'umask 077; printf \"PASSWORD=a\\nOTHER=theirs\\n\" > @/more.env; echo sesame seeds > @/password; \
                  exec \"$@\"' sh {}";
-    let launcher = with_accounts().replacen("sh {}", &format!("sh {files}"), 1);
+    let launcher = with_accounts_and(files);
 
     let node = Plan::new("secret").table(&table).started_as(&launcher).start();
     node.wait_for("log/cluster-os/web.log", "right");
@@ -292,7 +297,7 @@ fn directories_are_created_and_symlinks_of_users_are_not_followed() {
     let files = "sh -c 'cd @/.; mkdir -p old real secret theirs all/foreign; ln -s real link; echo kept > old/file; chmod 750 old; \
                  chown 3333 theirs; mkdir -m 775 team; chgrp 4446 team; chown 7 all/foreign; chmod 1777 all; ln -s ../secret theirs/link; ln -s ../secret all/link; \
                  chown -h 3333 theirs/link all/link; exec \"$@\"' sh {}";
-    let launcher = with_accounts().replacen("sh {}", &format!("sh {files}"), 1);
+    let launcher = with_accounts_and(files);
 
     let node = Plan::new("folders").table(&table).started_as(&launcher).start();
 
@@ -311,7 +316,8 @@ fn directories_are_created_and_symlinks_of_users_are_not_followed() {
     }
 
     let owner = |path: &str| std::os::unix::fs::MetadataExt::uid(&std::fs::metadata(node.dir.join(path)).expect(path));
-    assert_eq!((owner("real"), owner("real/new")), (0, 3333));
+    assert_eq!(owner("real"), 0);
+    assert_eq!(owner("real/new"), 3333);
 
     // Only on x86-64 does PID 1 replace the error texts of libc.
     let links = if cfg!(target_arch = "x86_64") { "symbolic links encountered" } else { "levels of symbolic links" };
@@ -323,7 +329,8 @@ fn directories_are_created_and_symlinks_of_users_are_not_followed() {
         node.wait_for("out", &cause);
         node.wait_state(name, "backoff");
     }
-    assert_eq!((owner("secret"), owner("all/foreign")), (0, 7));
+    assert_eq!(owner("secret"), 0);
+    assert_eq!(owner("all/foreign"), 7);
 }
 
 #[test]
@@ -482,14 +489,16 @@ fn a_user_may_be_in_many_groups_that_have_many_members() {
     let seen = node.read("log/cluster-os/web.log");
     let groups: Vec<&str> = seen.lines().next().unwrap_or_default().split(' ').skip(1).collect();
     // The user's own group, the two groups of `with_accounts`, and the 200 new ones.
-    assert_eq!((groups.len(), groups.first(), groups.last()), (203, Some(&"4444"), Some(&"7200")), "{seen}");
+    assert_eq!(groups.len(), 203, "{seen}");
+    assert_eq!(groups.first(), Some(&"4444"), "{seen}");
+    assert_eq!(groups.last(), Some(&"7200"), "{seen}");
 }
 
 #[test]
 fn refused_groups_are_logged() {
     need!(kit::no_namespaces());
     // With `docker run --user www` the process has only the user's own group.
-    let as_user = with_accounts().replacen("sh {}", "sh setpriv --reuid 3333 --regid 4444 --clear-groups {}", 1);
+    let as_user = with_accounts_and("setpriv --reuid 3333 --regid 4444 --clear-groups {}");
 
     let mut node = Plan::new("same")
         .table("[unit.web]\nexec = [\"sleep\", \"1000\"]\nuser = \"www\"\n")

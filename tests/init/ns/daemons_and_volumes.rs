@@ -93,10 +93,10 @@ fn a_program_in_the_foreground_is_followed_by_its_pid_file() {
     let mut node = Plan::new("attached").table(&table.concat()).started_as(stale).start();
 
     for name in ["plain", "alone", "wrapped"] {
-        let first = followed(&node, name, &format!("{name}.pid"), 0);
+        let first = wait_for_daemon(&node, name, &format!("{name}.pid"), 0);
         assert!(node.unit(name).contains("\"restarts\":0"), "{}", node.read("out"));
         kit::kill(first, libc::SIGKILL);
-        let second = followed(&node, name, &format!("{name}.pid"), first);
+        let second = wait_for_daemon(&node, name, &format!("{name}.pid"), first);
         assert_eq!(initctl(&["stop", name, "--wait", "--pid", &node.pid.to_string()]).0, Some(0));
         assert!(!kit::lives(second), "{name}");
     }
@@ -113,18 +113,24 @@ fn a_program_in_the_foreground_is_followed_by_its_pid_file() {
 
 /// Waits until `unit` is up, its main process is the one that the pid file `file` names, and that process is not
 /// `former`. Returns the pid as the test sees it. The process need not be a child of PID 1.
-pub fn followed(node: &kit::Node, unit: &str, file: &str, former: i32) -> i32 {
+pub fn wait_for_daemon(node: &kit::Node, unit: &str, file: &str, former: i32) -> i32 {
     // Searches the descendants of `parent` for the process whose pid in the node's namespace is `inner`.
     fn find(parent: i32, inner: i32) -> Option<i32> {
         let check = |pid| if kit::inner_pid(pid) == Some(inner) { Some(pid) } else { find(pid, inner) };
         kit::children(parent).into_iter().find_map(check)
     }
+
+    let daemon_pid = || {
+        let status = node.unit(unit);
+        let pid_in_file: i32 = node.read(file).trim().parse().ok()?;
+        let is_up = status.contains("\"state\":\"up\"");
+        let is_main = status.contains(&format!("\"pid\":{pid_in_file},"));
+        if is_up && is_main { find(node.pid, pid_in_file) } else { None }
+    };
+
     let mut found = None;
     kit::within(SOON, || {
-        let status = node.unit(unit);
-        let is_main = |pid: &i32| status.contains("\"state\":\"up\"") && status.contains(&format!("\"pid\":{pid},"));
-        let named = node.read(file).trim().parse().ok().filter(is_main);
-        found = named.and_then(|inner| find(node.pid, inner)).filter(|pid| *pid != former);
+        found = daemon_pid().filter(|pid| *pid != former);
         found.is_some()
     });
     found.unwrap_or_else(|| panic!("{unit} is not followed:\n{}", node.read("out")))

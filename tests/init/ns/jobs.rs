@@ -45,7 +45,9 @@ fn jobs_run_at_their_times() {
     node.wait_for("events", "late\n");
     node.wait_for("out", "often is not started: it still runs");
 
-    assert_eq!((count(&node, "often"), count(&node, "late"), count(&node, "rare")), (1, 1, 0));
+    assert_eq!(count(&node, "often"), 1);
+    assert_eq!(count(&node, "late"), 1);
+    assert_eq!(count(&node, "rare"), 0);
     node.wait_state("bad", "failed");
     node.wait_state("rare", "off");
     let pid = node.pid.to_string();
@@ -79,7 +81,8 @@ fn jobs_run_at_their_times() {
     // A re-exec of PID 1 keeps jobd, and the jobs continue.
     let jobd = node.unit_pid("jobd");
     let (code, _, err) = initctl(&["reexec", "--pid", &pid]);
-    assert_eq!((code, node.unit_pid("jobd")), (Some(0), jobd), "{err}");
+    assert_eq!(code, Some(0), "{err}");
+    assert_eq!(node.unit_pid("jobd"), jobd, "{err}");
     let runs = count(&node, "often");
     wait_until("it runs after the upgrade", SOON, || count(&node, "often") > runs + 1);
 
@@ -90,7 +93,8 @@ fn jobs_run_at_their_times() {
     let (code, out, err) = initctl(&["reload", "--pid", &pid]);
     assert_eq!((code, err.as_str()), (Some(0), ""), "{out}");
     wait_until("it runs as the new table says", SOON, || count(&node, "new") > 1);
-    assert_eq!((count(&node, "rare"), node.unit_pid("jobd")), (1, jobd));
+    assert_eq!(count(&node, "rare"), 1);
+    assert_eq!(node.unit_pid("jobd"), jobd);
 
     // A table without jobs needs no jobd.
     std::fs::write(node.dir.join("units.toml"), "[unit.web]\nexec = [\"sleep\", \"1000\"]\n").expect("the table");
@@ -241,7 +245,8 @@ fn give_up_counts_failed_runs() {
     wait_until("the other job has run again", EVENTUALLY, || count(&node, "ends") >= 7);
     assert_eq!(node.end(), 3);
     // Each job has one failure, one success, and then its limit of failures: 2 + 2 and 2 + 5 runs.
-    assert_eq!((count(&node, "stays"), count(&node, "ends")), (4, 7));
+    assert_eq!(count(&node, "stays"), 4);
+    assert_eq!(count(&node, "ends"), 7);
 }
 
 #[test]
@@ -266,7 +271,7 @@ fn a_service_waits_for_the_first_run_only() {
     assert_eq!(code, Some(0), "{out}");
     assert!(out.ends_with("6 of 6 units up\n"), "{out}");
 
-    // Every view reports a job as unhealthy if it has to wait for another job's next run.
+    // The status and the metrics report a job as unhealthy if it has to wait for another job's next run.
     assert_eq!(ask(&node, &["start", "after"]).0, Some(0));
     node.wait_state("after", "waiting");
     let (code, out) = ask(&node, &["status"]);
@@ -288,7 +293,8 @@ fn a_service_waits_for_the_first_run_only() {
     assert_eq!(ask(&node, &["start", "--wait", "fetch"]).0, Some(1));
     node.wait_for("out", "job fetch failed: it exited with status 1; it runs again at its next time (0 0 1 1 *)\n");
     node.wait_for("out", "fetch runs next at 20");
-    assert_eq!((ask(&node, &["restart", "--wait", "web"]).0, count(&node, "fetch")), (Some(0), 2));
+    assert_eq!(ask(&node, &["restart", "--wait", "web"]).0, Some(0));
+    assert_eq!(count(&node, "fetch"), 2);
 
     // Two more failures push the success out of the unit's history. Its time must survive that, and a re-exec.
     for _ in 0..2 {

@@ -192,7 +192,8 @@ fn a_slow_reader_misses_no_line_at_a_restart_of_logd() {
     reader.read_to_end(&mut shown).expect("read");
     assert_eq!(node.end(), 0);
     let shown = String::from_utf8_lossy(&shown);
-    assert_eq!([" | line", " | goodbye"].map(|text| shown.matches(text).count()), [1200, 1]);
+    assert_eq!(shown.matches(" | line").count(), 1200);
+    assert_eq!(shown.matches(" | goodbye").count(), 1);
 }
 
 #[test]
@@ -261,8 +262,8 @@ fn syslog_does_not_block_while_logd_cannot_start() {
 fn a_background_task_completes_a_partial_line_after_its_job_has_exited() {
     need!(kit::no_namespaces());
     let job = "type = \"oneshot\"\nschedule = \"0 0 1 1 *\"\nrun-at-start = true\nlog = { prefix = false }";
-    // `clock` leaves no background task, so its partial line times out. `api` wrote earlier, so once the line of
-    // `clock` is logged, a timeout for the line of `api` would have expired too.
+    // The partial line of `api` must not time out. `clock` serves as a timer: it writes a partial line after `api`, and
+    // leaves no background task, so that line is logged when the timeout has expired.
     let table = format!(
         "[unit.api]\n{job}\nexec = [\"sh\", \"-c\", \"printf begun; (until [ -e @/go ]; do sleep 0.05; done; echo ' and ended') &\"]\n\
          [unit.clock]\n{job}\nneeds = [\"api\"]\nexec = [\"printf\", \"tick\"]\n"
@@ -298,8 +299,8 @@ fn the_socket_of_syslog_outlives_logd_and_a_reexec() {
 #[test]
 fn a_line_without_prefix_ends_at_its_newline_or_with_its_process() {
     need!(kit::no_namespaces());
-    // `clock` writes its partial line after `api`. So once the line of `clock` has timed out, a timeout for the line of
-    // `api` would have expired too.
+    // The partial line of `api` must not time out. `clock` serves as a timer: it writes a partial line after `api`, and
+    // that line is logged when the timeout has expired.
     let table = "[unit.api]\ntype = \"oneshot\"\nlog = { prefix = false }\nexec = [\"sh\", \"-c\", \
                  \"printf begun; touch @/begun; until [ -e @/go ]; do sleep 0.05; done; echo ' and ended'; printf last\"]\n\
                  [unit.clock]\ntype = \"oneshot\"\n\
@@ -428,7 +429,7 @@ fn o_nonblock_of_another_process_does_not_stay_on_the_output() {
     std::fs::write(node.dir.join("up"), "").expect("a file");
 
     for (name, count) in [("again", 2), ("probed", 1)] {
-        wait_until("they have looked", SOON, || node.read(name).lines().count() == count);
+        wait_until("the unit has recorded its flags", SOON, || node.read(name).lines().count() == count);
         // `01` is `O_WRONLY` alone.
         assert_eq!(node.read(name), "flags: 01\n".repeat(count), "{name}");
     }
@@ -537,26 +538,28 @@ fn a_restarted_process_starts_on_a_new_line_even_if_the_pipe_is_full() {
     let log = node.dir.join("log/cluster-os/web.log");
     let size = || log.metadata().map_or(0, |known| known.len());
 
-    let mut killed = 0;
+    let mut writer_pid = 0;
     for _ in 0..12 {
         wait_until("another one writes", SOON, || {
-            let busy = node.unit_pid("web").filter(|pid| *pid != killed && kit::fact(*pid, "Name") == "yes");
-            let Some(busy) = busy else { return false };
-            killed = busy;
+            let Some(pid) = node.unit_pid("web") else { return false };
+            if pid == writer_pid || kit::fact(pid, "Name") != "yes" {
+                return false;
+            }
+            writer_pid = pid;
             true
         });
         // The unit has written more than the pipe holds, so the pipe is full.
         let before = size();
         wait_until("it is ahead of logd", SOON, || size() > before + (1 << 18));
-        kit::kill(killed, libc::SIGKILL);
+        kit::kill(writer_pid, libc::SIGKILL);
     }
     node.signal(libc::SIGKILL);
 
     let text = std::fs::read_to_string(&log).expect("the log");
     let starts = text.lines().filter(|line| line.ends_with("START"));
     // On a line of its own, START follows only a time stamp, which has 23 characters before its `Z`.
-    let glued: Vec<_> =
-        starts.clone().filter(|line| line.strip_suffix("Z START").is_none_or(|time| time.len() != 23)).collect();
+    let is_on_own_line = |line: &str| line.strip_suffix("Z START").is_some_and(|time| time.len() == 23);
+    let glued: Vec<_> = starts.clone().filter(|line| !is_on_own_line(line)).collect();
     assert!(glued.is_empty(), "{} lines", glued.len());
     let start_count = starts.count();
     assert!(start_count >= 12, "{start_count} starts");

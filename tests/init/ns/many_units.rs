@@ -14,14 +14,14 @@ use clusteros_init::unit::parser::MAX_UNITS;
 use clusteros_init::unit::{Operation, Request, UnitId};
 
 use crate::initctl_status::initctl;
-use crate::reexec::{RTMAX, no_fault_injection, reexec_counts};
+use crate::reexec::{RTMAX, Reexecs, no_fault_injection, reexec_counts};
 use kit::need;
 use kit::{EVENTUALLY, LONG_BUDGET, Node, Plan, SOON, wait_until};
 
 /// A table whose units form a binary tree: unit N needs unit (N - 1) / 2.
 fn table() -> String {
     let unit = |at: usize| {
-        let needs = at.checked_sub(1).map(|before| format!("needs = [\"s{}\"]\n", before / 2)).unwrap_or_default();
+        let needs = if at == 0 { String::new() } else { format!("needs = [\"s{}\"]\n", (at - 1) / 2) };
         // One unit records its limit of open files.
         let record_limit = if at == 7 { "ulimit -Sn >@/limit; " } else { "" };
         format!("[unit.s{at}]\nexec = [\"/bin/sh\", \"-c\", \"{record_limit}exec sleep 10000\"]\n{needs}")
@@ -70,8 +70,9 @@ fn a_thousand_units_come_up_are_taken_over_and_go_down_in_order() {
 
     let pid = node.pid.to_string();
     let (code, out, err) = initctl(&["status", "--pid", &pid]);
+    assert_eq!((code, err.as_str()), (Some(0), ""));
     // One line for each unit and for logd, a heading and a summary.
-    assert_eq!((code, out.lines().count(), err.as_str()), (Some(0), MAX_UNITS + 3, ""));
+    assert_eq!(out.lines().count(), MAX_UNITS + 3);
 
     let last = format!("s{}", MAX_UNITS - 1);
     let before = node.unit_pid(&last);
@@ -82,9 +83,9 @@ fn a_thousand_units_come_up_are_taken_over_and_go_down_in_order() {
     let pids = pids_of_up_units(&node);
     let open_before = node.open_files().len();
     node.signal(libc::SIGUSR2);
-    // The three counts are of re-execs on request, of refused ones, and of those after a fault.
-    wait_until("it went on", SOON, || reexec_counts(&node) == (1, 0, 0));
-    assert_eq!((pids_of_up_units(&node), node.open_files().len()), (pids, open_before));
+    wait_until("PID 1 has re-executed", SOON, || reexec_counts(&node) == Reexecs::on_request(1));
+    assert_eq!(pids_of_up_units(&node), pids);
+    assert_eq!(node.open_files().len(), open_before);
 
     node.signal(libc::SIGTERM);
     assert_eq!(node.end(), 0);
@@ -119,7 +120,7 @@ fn a_thousand_units_start_once_each_although_pid_1_crashes() {
     for (number, (started_units, signal)) in (1..).zip(crashes) {
         wait_until("more have begun", EVENTUALLY, || kit::children(node.pid).len() > started_units);
         node.signal(signal);
-        let went_on = || reexec_counts(&node) == (0, 0, number);
+        let went_on = || reexec_counts(&node) == Reexecs::after_faults(number);
         wait_until("it went on, or all are up", EVENTUALLY, || went_on() || count_up(&node) == MAX_UNITS + 1);
         if signal == crash_after_fork && !went_on() {
             // The signal came after the last fork. A restart of a unit causes another fork.
@@ -127,7 +128,7 @@ fn a_thousand_units_start_once_each_although_pid_1_crashes() {
             let restart = request::number(Request { unit: last, wish: Operation::Restart }, 1);
             assert!(queue(node.pid, SIGNAL, restart).is_ok());
         }
-        wait_until("it went on", EVENTUALLY, went_on);
+        wait_until("PID 1 has re-executed", EVENTUALLY, went_on);
     }
 
     wait_until("all are up", EVENTUALLY, || count_up(&node) == MAX_UNITS + 1);
@@ -195,7 +196,7 @@ fn many_units_run_where_few_files_may_be_open() {
         node.wait_for("log/cluster-os/s399.log", "said");
 
         node.signal(libc::SIGUSR2);
-        wait_until("it went on", SOON, || reexec_counts(&node) == (1, 0, 0));
+        wait_until("PID 1 has re-executed", SOON, || reexec_counts(&node) == Reexecs::on_request(1));
         let (code, out, err) = initctl(&["restart", "s399", "--wait", "--pid", &node.pid.to_string()]);
         assert_eq!((code, err.as_str()), (Some(0), ""), "{out}");
 

@@ -8,7 +8,7 @@
 use std::fs;
 
 use crate::initctl_status::initctl;
-use crate::reexec::{RTMAX, no_fault_injection, reexec_counts};
+use crate::reexec::{RTMAX, Reexecs, no_fault_injection, reexec_counts};
 use kit::need;
 use kit::notify_service;
 use kit::{Plan, SOON, wait_until};
@@ -66,13 +66,13 @@ fn two_instances_share_a_runtime_directory() {
 
     // A restarted instance uses its old directory again, and leaves all other files.
     assert_eq!(initctl(&["restart", "other", "--wait", "--pid", &pid]).0, Some(0));
-    wait_until("it is another one", SOON, || other_shows("web", "up"));
+    wait_until("the restarted instance has started web", SOON, || other_shows("web", "up"));
     assert!(!node.dir.join("run/cluster-os/3").exists());
     assert_eq!(node.read("run/cluster-os/serf.json"), "{}");
     assert_eq!(initctl(&["restart", "gossip", "--wait", "--pid", &pid]).0, Some(0));
 
     assert_eq!(initctl(&["stop", "other", "--wait", "--pid", &pid]).0, Some(0));
-    assert!(!node.dir.join("run/cluster-os/2").exists(), "it goes with its PID 1");
+    assert!(!node.dir.join("run/cluster-os/2").exists(), "the second instance has left its directory behind");
 
     node.signal(libc::SIGTERM);
     assert_eq!(node.end(), 0);
@@ -109,7 +109,7 @@ fn another_users_pid_1_has_a_status_of_its_own() {
 
     // After a re-exec, PID 1 still uses the same directory.
     kit::kill(inner, libc::SIGUSR2);
-    wait_until("it went on", SOON, || {
+    wait_until("PID 1 has re-executed", SOON, || {
         let text = fs::read_to_string(&document).unwrap_or_default();
         text.contains("\"renewals\":{\"done\":1")
     });
@@ -175,7 +175,8 @@ fn a_removed_runtime_directory_is_created_again() {
         let path = directory.join(cleaned);
         // PID 1 is stopped meanwhile. Otherwise it would create files again before all of them are removed.
         node.pause();
-        if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) }.expect("removed");
+        let removal = if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };
+        removal.expect("removed");
         node.resume();
         wait_until("all of it is there again", SOON, is_whole);
         // The repair may not be over yet. If the next round removed the socket file before PID 1 has set its mode, PID
@@ -184,7 +185,9 @@ fn a_removed_runtime_directory_is_created_again() {
     }
 
     let (code, out, err) = initctl(&["status", "--pid", &node.pid.to_string()]);
-    assert_eq!((code, err.as_str(), node.unit_pid("gossip")), (Some(0), "", before), "{out}");
+    assert_eq!(code, Some(0), "{out}");
+    assert_eq!(err, "", "{out}");
+    assert_eq!(node.unit_pid("gossip"), before, "{out}");
 
     // PID 1 also creates the directory again if it is missing at a re-exec.
     node.pause();
@@ -192,8 +195,7 @@ fn a_removed_runtime_directory_is_created_again() {
     node.signal(libc::SIGUSR2);
     node.resume();
 
-    // The three counts are of re-execs on request, of refused ones, and of those after a fault.
-    wait_until("it went on", SOON, || is_whole() && reexec_counts(&node) == (1, 0, 0));
+    wait_until("PID 1 has re-executed", SOON, || is_whole() && reexec_counts(&node) == Reexecs::on_request(1));
     let (code, out, err) = initctl(&["restart", "gossip", "--wait", "--pid", &node.pid.to_string()]);
     assert_eq!((code, err.as_str()), (Some(0), ""), "{out}");
 }
@@ -363,8 +365,9 @@ fn inherited_children_survive_a_shutdown_after_a_reexec_or_fault() {
         for time in 1..=times {
             node.signal(signal);
             if time < 4 {
-                let expected = if signal == libc::SIGUSR2 { (1, 0, 0) } else { (0, 0, time) };
-                wait_until("it went on", SOON, || reexec_counts(&node) == expected);
+                let expected =
+                    if signal == libc::SIGUSR2 { Reexecs::on_request(1) } else { Reexecs::after_faults(time) };
+                wait_until("PID 1 has re-executed", SOON, || reexec_counts(&node) == expected);
             } else {
                 node.wait_for("out", "broken too often");
             }

@@ -7,7 +7,7 @@
 
 use std::os::unix::net::UnixDatagram;
 
-use crate::daemons_and_volumes::{daemon, followed};
+use crate::daemons_and_volumes::{daemon, wait_for_daemon};
 use crate::initctl_status::initctl;
 use crate::seccomp_filter::refusing;
 use crate::supervision::python;
@@ -33,19 +33,19 @@ fn units_work_on(version: &str) {
 
     let mut node = Plan::new("older").table(&table).started_as(&format!("{mount}{filter}")).start();
     let file = format!("/proc/{}/root{}/memory/killer.pid", node.pid, node.dir.display());
-    let old = followed(&node, "killer", &file, 0);
-    let named = followed(&node, "named", "named.pid", 0);
+    let old = wait_for_daemon(&node, "killer", &file, 0);
+    let named = wait_for_daemon(&node, "named", "named.pid", 0);
 
     request(&node, &["reexec"]);
     request(&node, &["reload", "killer"]);
-    followed(&node, "killer", &file, old);
+    wait_for_daemon(&node, "killer", &file, old);
     for unit in ["killer", "named"] {
         assert!(node.unit(unit).contains("\"restarts\":0"), "{}", node.read("out"));
     }
 
     // The main process of `named` is reaped by its parent, which keeps running. So PID 1 gets no SIGCHLD.
     kit::kill(named, libc::SIGKILL);
-    let named = followed(&node, "named", "named.pid", named);
+    let named = wait_for_daemon(&node, "named", "named.pid", named);
     request(&node, &["stop", "named", "--wait"]);
     assert!(!kit::lives(named));
 
@@ -88,7 +88,7 @@ fn another_limit_marks_a_daemon_if_the_first_is_taken() {
     need!(kit::no_namespaces());
     for (limits, keys) in [("--rttime=1000000", ""), ("--rss=1000000", "rlimits = { rttime = 1000000 }")] {
         let node = start_with_limits(limits, keys);
-        let daemon = followed(&node, "d", "d.pid", 0);
+        let daemon = wait_for_daemon(&node, "d", "d.pid", 0);
         request(&node, &["stop", "d", "--wait"]);
         assert!(!kit::lives(daemon));
     }

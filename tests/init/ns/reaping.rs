@@ -80,8 +80,7 @@ fn the_loop_reaps_a_daemon_without_a_pidfd() {
     let node = Plan::new("reaps-daemon").table(table).started_as("env CLUSTEROS_REAP=loop {}").start();
     node.wait_for("out", "a goes on as process");
     node.signal(libc::SIGUSR2);
-    // The three counts are of re-execs on request, of refused ones, and of those after a fault.
-    wait_until("PID 1 went on", SOON, || reexec_counts(&node).0 == 1);
+    wait_until("PID 1 has re-executed", SOON, || reexec_counts(&node).done == 1);
     let open = node.open_files();
     assert!(!open.iter().any(|file| file.contains("pidfd") || file.contains("eventpoll")), "{open:?}");
 
@@ -90,7 +89,7 @@ fn the_loop_reaps_a_daemon_without_a_pidfd() {
     node.wait_for("starts", "a\na\n");
 }
 
-/// Before Linux 6.16, PID 1 has to wake up to reap.
+/// An orphan does not wake PID 1 if the kernel reaps it, which needs Linux 6.16.
 ///
 /// Tags: host
 #[test]

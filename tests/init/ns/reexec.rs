@@ -12,16 +12,36 @@ use kit::need;
 use kit::notify_service;
 use kit::{Node, Plan, SOON, wait_until};
 
-/// The numbers of re-execs in the status document: those that were done on request, those that were refused, and those
-/// after a fault.
-pub fn reexec_counts(node: &Node) -> (u64, u64, u64) {
+/// The numbers of re-execs of PID 1.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Reexecs {
+    /// Re-execs that were done on request.
+    pub done: u64,
+    pub refused: u64,
+    pub after_fault: u64,
+}
+
+impl Reexecs {
+    /// `count` re-execs on request, and no others.
+    pub fn on_request(count: u64) -> Reexecs {
+        Reexecs { done: count, refused: 0, after_fault: 0 }
+    }
+
+    /// `count` re-execs after a fault, and no others.
+    pub fn after_faults(count: u64) -> Reexecs {
+        Reexecs { done: 0, refused: 0, after_fault: count }
+    }
+}
+
+/// Reads the numbers of re-execs from the status document.
+pub fn reexec_counts(node: &Node) -> Reexecs {
     let head = node.read("run/cluster-os/status.json").lines().next().unwrap_or_default().to_owned();
     let part = head.split("\"renewals\":{").nth(1).unwrap_or_default();
     let number = |name: &str| {
         let value = part.split(&format!("\"{name}\":")).nth(1).unwrap_or_default();
         value.chars().take_while(char::is_ascii_digit).collect::<String>().parse().unwrap_or(u64::MAX)
     };
-    (number("done"), number("refused"), number("broken"))
+    Reexecs { done: number("done"), refused: number("refused"), after_fault: number("broken") }
 }
 
 /// A table with a silent unit, one that reports readiness, and one that writes lines.
@@ -48,7 +68,7 @@ fn a_reexec_keeps_processes_and_descriptors() {
 
     for number in 1..=3 {
         node.signal(libc::SIGUSR2);
-        wait_until("it went on", SOON, || reexec_counts(&node) == (number, 0, 0));
+        wait_until("PID 1 has re-executed", SOON, || reexec_counts(&node) == Reexecs::on_request(number));
     }
 
     assert_eq!(pids(&node), before);
@@ -78,11 +98,15 @@ const INJECTED_FAULTS: [(i32, &str); 9] = [
     (8, "signal 11"),
 ];
 pub const RTMAX: i32 = 64;
+/// The signal that makes a PID 1 with `--drill` access an invalid address.
+const INJECT_SEGFAULT: i32 = RTMAX - 1;
 
 /// Why this test cannot inject faults into PID 1; `None` if it can.
 pub fn no_fault_injection() -> Option<&'static str> {
-    let released = !cfg!(debug_assertions);
-    kit::no_namespaces().or_else(|| released.then_some("a release build cannot be broken on purpose"))
+    if let Some(reason) = kit::no_namespaces() {
+        return Some(reason);
+    }
+    if cfg!(debug_assertions) { None } else { Some("a release build cannot be broken on purpose") }
 }
 
 #[test]
@@ -102,12 +126,12 @@ fn every_fault_is_survived() {
             let before = pids(&node);
             node.signal(RTMAX - drill);
             node.wait_for("out", &format!("it had broken ({cause})"));
-            wait_until("the status says so", SOON, || reexec_counts(&node) == (0, 0, number));
+            wait_until("the status says so", SOON, || reexec_counts(&node) == Reexecs::after_faults(number));
             assert_eq!(pids(&node), before, "drill {drill}");
             kit::kill(before[0].expect("the sleeper"), libc::SIGKILL);
             wait_until("it starts again", SOON, || node.unit_pid("sleeper").is_some_and(|pid| Some(pid) != before[0]));
             node.wait_state("sleeper", "up");
-            wait_until("it has what it had", SOON, || node.open_files() == open_before);
+            wait_until("PID 1 has the same open files as before", SOON, || node.open_files() == open_before);
         }
 
         let talker_lines = |node: &Node| node.read("out").matches("talker  | line").count();
@@ -134,11 +158,11 @@ fn the_fourth_fault_in_a_row_makes_a_reaper_that_keeps_the_children() {
     let [sleeper, logd] = ["sleeper", "logd"].map(|unit| node.unit_pid(unit).expect("its pid"));
 
     for number in 1..=3 {
-        node.signal(RTMAX - 1);
-        wait_until("it went on", SOON, || reexec_counts(&node) == (0, 0, number));
+        node.signal(INJECT_SEGFAULT);
+        wait_until("PID 1 has re-executed", SOON, || reexec_counts(&node) == Reexecs::after_faults(number));
     }
 
-    node.signal(RTMAX - 1);
+    node.signal(INJECT_SEGFAULT);
     node.wait_for("out", "unable to go on: it has broken too often within 5 minutes, the last time by signal 11; keeping the children and reaping, no unit is started again");
 
     // New orphans appear all the time, so the test waits for a moment without a zombie.
@@ -176,7 +200,7 @@ fn a_wrapped_command_outlives_every_fault() {
         let command = kit::children(node.pid);
         for (number, (drill, cause)) in (1..).zip(drills) {
             node.signal(RTMAX - drill);
-            wait_until("it went on", SOON, || node.read("out").matches("it had broken").count() == number);
+            wait_until("PID 1 has re-executed", SOON, || node.read("out").matches("it had broken").count() == number);
             assert!(node.read("out").contains(&format!("it had broken ({cause})")), "{}", node.read("out"));
             assert_eq!(kit::children(node.pid), command);
             // After the fault, PID 1 still forwards signals to the command. It does not forward the signals that inject
@@ -191,11 +215,11 @@ fn a_wrapped_command_outlives_every_fault() {
 
     let mut node = start();
     for number in 1..=3 {
-        node.signal(RTMAX - 1);
-        wait_until("it went on", SOON, || node.read("out").matches("it had broken").count() == number);
+        node.signal(INJECT_SEGFAULT);
+        wait_until("PID 1 has re-executed", SOON, || node.read("out").matches("it had broken").count() == number);
     }
 
-    node.signal(RTMAX - 1);
+    node.signal(INJECT_SEGFAULT);
     node.wait_for("out", "keeping the children and reaping");
     assert_eq!(kit::children(node.pid).len(), 1);
 
@@ -208,7 +232,7 @@ fn a_wrapped_command_outlives_every_fault() {
 fn a_fault_ends_neither_a_pause_nor_a_shutdown() {
     need!(no_fault_injection());
     let crash = |node: &Node| {
-        node.signal(RTMAX - 1);
+        node.signal(INJECT_SEGFAULT);
         node.wait_for("out", "it had broken (signal 11)");
     };
 
@@ -299,14 +323,18 @@ fn a_reexec_is_refused_unless_the_new_program_can_resume() {
         replace_program(&path, program);
         node.signal(libc::SIGUSR2);
         node.wait_for("out", &format!("unable to go on as {}: {cause}; going on as before", path.display()));
-        wait_until("it is counted", SOON, || reexec_counts(&node) == (0, number, 0));
+        wait_until("it is counted", SOON, || {
+            reexec_counts(&node) == Reexecs { done: 0, refused: number, after_fault: 0 }
+        });
         assert_eq!(pids(&node), before, "{cause}");
     }
 
     replace_program(&path, Some(&patched(&good, older, newer)));
     node.signal(libc::SIGUSR2);
 
-    wait_until("it went on", SOON, || reexec_counts(&node) == (1, 4, 0));
+    wait_until("PID 1 has re-executed", SOON, || {
+        reexec_counts(&node) == Reexecs { done: 1, refused: 4, after_fault: 0 }
+    });
     assert!(node.read("run/cluster-os/status.json").contains(newer));
     assert!(node.read("run/cluster-os/status.json").contains("\"refusal\":null,\"broken\":0"));
     assert_eq!(pids(&node), before);
@@ -338,11 +366,11 @@ fn a_fault_in_the_middle_of_a_step_does_nothing_twice() {
 
         kit::kill(before, libc::SIGKILL);
 
-        wait_until("it went on", SOON, || reexec_counts(&node) == (0, 0, number));
+        wait_until("PID 1 has re-executed", SOON, || reexec_counts(&node) == Reexecs::after_faults(number));
         wait_until("it starts again", SOON, || node.unit_pid("sleeper").is_some_and(|pid| pid != before));
         node.wait_state("sleeper", "up");
         let sleepers = || kit::children(node.pid).into_iter().filter(|pid| kit::fact(*pid, "Name") == "sleep").count();
-        wait_until("there is one of it", SOON, || sleepers() == 1 && kit::zombies(node.pid) == 0);
+        wait_until("exactly one sleeper runs", SOON, || sleepers() == 1 && kit::zombies(node.pid) == 0);
         assert!(node.unit("sleeper").contains(&format!("\"restarts\":{number}")), "{}", node.unit("sleeper"));
         wait_until("nothing else is open", SOON, || node.open_files() == open_before);
     }
@@ -374,8 +402,8 @@ fn a_fault_right_after_an_exit_is_survived() {
             _ => wait_until("its pipe is closed", SOON, || !node.open_files().contains(&readiness_pipe)),
         }
 
-        node.signal(RTMAX - 1);
-        wait_until("it went on", SOON, || reexec_counts(&node) == (0, 0, 1));
+        node.signal(INJECT_SEGFAULT);
+        wait_until("PID 1 has re-executed", SOON, || reexec_counts(&node) == Reexecs::after_faults(1));
 
         node.signal(libc::SIGTERM);
         assert_eq!(node.end(), 0);
@@ -388,7 +416,7 @@ fn a_machine_reexecs_with_unknown_kernel_arguments() {
     let node = Plan::new("words").table(&table()).arguments(&["--mode", "appliance", "splash", "-b"]).start();
     node.wait_state("sleeper", "up");
     node.signal(libc::SIGUSR2);
-    wait_until("it went on", SOON, || reexec_counts(&node) == (1, 0, 0));
+    wait_until("PID 1 has re-executed", SOON, || reexec_counts(&node) == Reexecs::on_request(1));
 }
 
 #[test]
@@ -409,7 +437,7 @@ fn a_unit_that_a_reload_removed_is_still_killed_after_a_reexec() {
     node.wait_for("run/cluster-os/status.json", "\"generation\":2");
     node.signal(libc::SIGUSR2);
 
-    wait_until("it went on", SOON, || reexec_counts(&node) == (1, 0, 0));
+    wait_until("PID 1 has re-executed", SOON, || reexec_counts(&node) == Reexecs::on_request(1));
     let is_stopping = kit::lives(deaf) && node.unit("deaf").contains("\"state\":\"stopping\"");
     // On a busy host its stop timeout may be over by now.
     assert!(is_stopping || began.elapsed() >= Duration::from_secs(3), "{}", node.unit("deaf"));

@@ -9,7 +9,7 @@ use clusteros_init::control::status::Status;
 use clusteros_init::sys::signal::queue;
 use clusteros_init::unit::{Operation, Request, UnitId};
 
-use crate::reexec::reexec_counts;
+use crate::reexec::{Reexecs, reexec_counts};
 use kit::need;
 use kit::notify_service;
 use kit::{Node, Plan, SOON, wait_until};
@@ -85,8 +85,10 @@ fn a_thousand_reexecs_under_load_lose_nothing() {
     let mut wall_until = unit_field(&node, "absent", "until");
     wait_until("both have started twice more", SOON, || {
         wall_until = wall_until.max(unit_field(&node, "absent", "until"));
-        let samples = (0..100).map(|_| node.open_files());
-        open_before = samples.chain([open_before.clone()]).min_by_key(Vec::len).expect("a sample");
+        let fewest = (0..100).map(|_| node.open_files()).min_by_key(Vec::len).expect("a sample");
+        if fewest.len() <= open_before.len() {
+            open_before = fewest;
+        }
         starts().into_iter().zip(first).all(|(now, first)| now > first + 1)
     });
     let before = pids(&node);
@@ -105,8 +107,7 @@ fn a_thousand_reexecs_under_load_lose_nothing() {
             assert!(queue(node.pid, SIGNAL, wish).is_ok());
             asked += 1;
         }
-        // The three counts are of re-execs on request, of refused ones, and of those after a fault.
-        wait_until("it went on", SOON, || reexec_counts(&node).0 == time);
+        wait_until("PID 1 has re-executed", SOON, || reexec_counts(&node).done == time);
         slowest = slowest.max(sent.elapsed());
         let now = unit_field(&node, "crasher", "restarts");
         assert!(now >= restarts, "renewal {time}: {now} restarts after {restarts}");
@@ -114,7 +115,7 @@ fn a_thousand_reexecs_under_load_lose_nothing() {
     }
 
     let took = began.elapsed();
-    assert_eq!(reexec_counts(&node), (REEXEC_COUNT, 0, 0));
+    assert_eq!(reexec_counts(&node), Reexecs::on_request(REEXEC_COUNT));
     assert_eq!(pids(&node), before);
     wait_until("every request is taken", SOON, || {
         let head = node.read("run/cluster-os/status.json").lines().next().unwrap_or_default().to_owned();

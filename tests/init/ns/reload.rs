@@ -68,7 +68,8 @@ fn a_reload_applies_only_the_differences() {
     reload(&node, &all(&["a", "b", "c"]));
     reload(&node, &all(&["c", "a", "b"]));
     assert_eq!(pids(&node), before);
-    assert_eq!((status_number(&node, "generation"), status_number(&node, "ended")), (3, 2));
+    assert_eq!(status_number(&node, "generation"), 3);
+    assert_eq!(status_number(&node, "ended"), 2);
     node.wait_for("out", "the unit table was read again: nothing changed; generation 2");
 
     // A changed restart policy applies from now on, without a restart.
@@ -125,7 +126,8 @@ fn an_invalid_table_is_reported_and_changes_nothing() {
     node.wait_for("out", "unable to reload the unit table: 2 mistakes; the running one stays");
     node.wait_for("out", &message);
     assert!(status_field(&node, "error").starts_with('"'), "{}", status_field(&node, "error"));
-    assert_eq!((status_number(&node, "generation"), node.unit_pid("a")), (1, pid));
+    assert_eq!(status_number(&node, "generation"), 1);
+    assert_eq!(node.unit_pid("a"), pid);
 
     fs::remove_file(node.dir.join("units.toml")).expect("gone");
     node.signal(libc::SIGHUP);
@@ -133,7 +135,8 @@ fn an_invalid_table_is_reported_and_changes_nothing() {
     wait_until("that reload is counted", SOON, || status_number(&node, "ended") == 2);
 
     reload(&node, &unit("a", "restart = \"never\""));
-    assert_eq!((status_number(&node, "generation"), node.unit_pid("a")), (2, pid));
+    assert_eq!(status_number(&node, "generation"), 2);
+    assert_eq!(node.unit_pid("a"), pid);
     assert_eq!(status_field(&node, "error"), "null");
 
     // Only root can read this copy of the table. `initctl reload --plan` compares a new table with it.
@@ -323,7 +326,8 @@ c     removed           removed from the table
 ";
     let before = node.unit_pid("b");
     assert_eq!(ask(&["reload", "--plan"]), prints(plan));
-    assert_eq!((status_number(&node, "generation"), node.unit_pid("b")), (2, before));
+    assert_eq!(status_number(&node, "generation"), 2);
+    assert_eq!(node.unit_pid("b"), before);
     assert_eq!(ask(&["reload"]), prints(plan));
     assert_eq!(status_number(&node, "generation"), 3);
     wait_until("it is done", SOON, || unit_names(&node) == ["new", "a", "b", "idle", "logd"]);
@@ -372,7 +376,8 @@ fn a_forwarded_hup_does_not_reload_the_table() {
     node.signal(libc::SIGHUP);
     node.wait_for("got", "up\nhup\n");
     node.wait_for("out", "pid 0 user 0 sends HUP: it is passed on to web; `initctl reload` reads the unit table again");
-    assert_eq!((status_number(&node, "generation"), status_number(&node, "ended")), (1, 0));
+    assert_eq!(status_number(&node, "generation"), 1);
+    assert_eq!(status_number(&node, "ended"), 0);
 
     // `initctl reload` sends HUP with a special value, which PID 1 does not forward.
     let sent =

@@ -49,7 +49,7 @@ fn a_thousand_requests_at_once_lose_none() {
 
     wait_counts(&node, 1_000, 0);
     for unit in 'a'..='j' {
-        wait_until(&format!("{unit} has its hundred"), SOON, || {
+        wait_until(&format!("{unit} has counted 100 requests"), SOON, || {
             node.unit(&unit.to_string()).contains("\"requests\":100,")
         });
     }

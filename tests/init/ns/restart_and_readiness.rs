@@ -11,7 +11,7 @@ use clusteros_init::sys::signal::queue;
 use clusteros_init::unit::signal::RTMIN;
 use clusteros_init::unit::{Operation, Request, UnitId};
 
-use crate::reexec::reexec_counts;
+use crate::reexec::{Reexecs, reexec_counts};
 use kit::need;
 use kit::notify_service;
 use kit::{Plan, SOON, wait_until};
@@ -70,8 +70,7 @@ fn a_service_that_does_not_answer_any_more_is_started_again() {
 
     // The probes continue after an upgrade.
     node.signal(libc::SIGUSR2);
-    // The three counts are of re-execs on request, of refused ones, and of those after a fault.
-    wait_until("it went on", SOON, || reexec_counts(&node) == (1, 0, 0));
+    wait_until("PID 1 has re-executed", SOON, || reexec_counts(&node) == Reexecs::on_request(1));
     assert!(node.unit("web").contains("\"failed_probes\":0"), "{}", node.unit("web"));
 
     let first = node.unit_pid("web");
@@ -165,7 +164,8 @@ fn a_finish_command_that_hangs_is_killed() {
 
     node.signal(libc::SIGTERM);
     assert_eq!(node.end(), 1);
-    assert_eq!((node.read("runs").as_str(), node.read("out").matches(killed).count()), ("run\nrun\n", 2));
+    assert_eq!(node.read("runs"), "run\nrun\n");
+    assert_eq!(node.read("out").matches(killed).count(), 2);
 }
 
 #[test]
@@ -201,8 +201,11 @@ fn the_watchdog_aborts_only_units_that_miss_or_trigger_it() {
     // Waits longer than the watchdog interval of `lives`. PID 1 may kill that unit only if a busy host has really kept
     // it from sending.
     if kit::within(Duration::from_millis(2500), || node.read("out").contains("unable to keep up lives")) {
-        let last_message = node.dir.join("lives").metadata().and_then(|trace| trace.modified()).ok();
-        let was_silent = last_message.is_none_or(|time| time.elapsed().is_ok_and(|silence| silence.as_secs() >= 1));
+        let was_silent = match node.dir.join("lives").metadata().and_then(|trace| trace.modified()) {
+            Ok(last_message) => last_message.elapsed().unwrap_or_default() >= Duration::from_secs(1),
+            // The unit has not sent any message.
+            Err(_) => true,
+        };
         assert!(was_silent, "{}", node.read("out"));
     } else {
         assert!(node.unit("lives").contains("\"restarts\":0"), "{}", node.unit("lives"));
@@ -234,7 +237,7 @@ fn a_newline_on_a_descriptor_is_readiness() {
 
     // After a re-exec PID 1 still reads the readiness pipes.
     node.signal(libc::SIGUSR2);
-    wait_until("it went on", SOON, || reexec_counts(&node).0 == 1);
+    wait_until("PID 1 has re-executed", SOON, || reexec_counts(&node).done == 1);
     std::fs::write(node.dir.join("go"), "").expect("the sign");
     node.wait_state("low", "up");
 
@@ -330,11 +333,12 @@ fn is_stopped_in_ppoll(pid: i32) -> bool {
         return call.starts_with(&format!("{} ", nix::libc::SYS_ppoll));
     }
     // arm64 forgets the number of an interrupted call, and moves the program counter back to the instruction `svc #0`.
+    const SVC_0: u32 = 0xd400_0001;
     let counter = call.trim().rsplit_once("0x").and_then(|(_, counter)| u64::from_str_radix(counter, 16).ok());
     let memory = std::fs::File::open(format!("/proc/{pid}/mem")).expect("its memory");
+    let Some(counter) = counter else { return false };
     let mut instruction = [0; 4];
-    counter.is_some_and(|at| memory.read_exact_at(&mut instruction, at).is_ok())
-        && u32::from_le_bytes(instruction) == 0xd400_0001
+    memory.read_exact_at(&mut instruction, counter).is_ok() && u32::from_le_bytes(instruction) == SVC_0
 }
 
 #[test]

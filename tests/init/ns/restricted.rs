@@ -164,7 +164,8 @@ fn a_container_may_refuse_clone3() {
     node.wait_for("out", "web  | hello\n");
     node.wait_state("web", "up");
     node.signal(libc::SIGTERM);
-    assert_eq!((node.end(), count_in_output(&node, "unable to")), (0, 0), "{}", node.read("out"));
+    assert_eq!(node.end(), 0, "{}", node.read("out"));
+    assert_eq!(count_in_output(&node, "unable to"), 0, "{}", node.read("out"));
 }
 
 #[test]
@@ -176,7 +177,8 @@ fn plain_calls_replace_quicker_ones_that_are_refused() {
 
     node.wait_for("out", "web  | hello\n");
     node.signal(libc::SIGTERM);
-    assert_eq!((node.end(), count_in_output(&node, "unable to")), (0, 0), "{}", node.read("out"));
+    assert_eq!(node.end(), 0, "{}", node.read("out"));
+    assert_eq!(count_in_output(&node, "unable to"), 0, "{}", node.read("out"));
 }
 
 #[test]

@@ -19,6 +19,7 @@ fn notify_from_cgroup_accepts_all_processes_of_a_unit() {
     // The units have no cgroups here, so a process belongs to a unit if it is in the unit's process group. In each unit
     // a child of the main process notifies. In `left` that child has left the group.
     let unit = |name: &str, start: &str, from: &str| {
+        // Inserts a shell at the start of the list `exec`, so that the service becomes its arguments.
         let exec = notify_service::exec().replacen(
             '[',
             &format!("[\"sh\", \"-c\", '{start} \"$0\" \"$1\" \"$2\" \"$3\" \"$4\" & exec sleep 1000', "),
@@ -121,7 +122,8 @@ fn a_service_that_a_command_starts_in_the_background_runs_until_its_unit_is_stop
     wait_until("both run", SOON, || count_sleepers(node.pid) == 2);
 
     let (code, _, err) = crate::initctl_status::initctl(&["stop", "job", "--wait", "--pid", &node.pid.to_string()]);
-    assert_eq!((code, count_sleepers(node.pid)), (Some(0), 1), "{err}");
+    assert_eq!(code, Some(0), "{err}");
+    assert_eq!(count_sleepers(node.pid), 1, "{err}");
     assert!(node.unit_pid("web").is_some_and(|pid| kit::fact(pid, "Name") == "sleep"));
 
     node.signal(libc::SIGTERM);
@@ -178,7 +180,8 @@ fn a_daemon_is_followed_by_its_pid_file() {
     }
 
     node.signal(libc::SIGTERM);
-    assert_eq!((node.end(), kit::lives(pid)), (0, false), "{}", node.read("out"));
+    assert_eq!(node.end(), 0, "{}", node.read("out"));
+    assert!(!kit::lives(pid), "{}", node.read("out"));
 }
 
 #[test]
@@ -232,31 +235,36 @@ fn a_stop_ends_a_daemon_that_is_still_starting() {
         ("there", "setsid sh -c 'echo $$ > @/NAME.pid; exec tail -f @/NAME.pid' & exec sleep 1000"),
     ];
     let kills = ["main", "group", "cgroup"];
-    let cases: Vec<(String, &str, &str)> = kills
-        .iter()
-        .flat_map(|kill| variants.map(|(variant, exec)| (format!("{kill}-{variant}"), *kill, exec)))
-        .collect();
-    let unit = |(name, kill, exec): &(String, &str, &str)| {
-        let exec = exec.replace("NAME", name);
-        format!("[unit.{name}]\nexec = [\"sh\", \"-c\", {exec:?}]\npid-file = \"@/{name}.pid\"\nkill = \"{kill}\"\n")
-    };
+    let mut names = Vec::new();
+    let mut table = String::new();
+    for kill in kills {
+        for (variant, exec) in variants {
+            let name = format!("{kill}-{variant}");
+            let exec = exec.replace("NAME", &name);
+            table += &format!(
+                "[unit.{name}]\nexec = [\"sh\", \"-c\", {exec:?}]\npid-file = \"@/{name}.pid\"\nkill = \"{kill}\"\n"
+            );
+            names.push(name);
+        }
+    }
 
-    let mut node = Plan::new("unborn").table(&cases.iter().map(unit).collect::<String>()).start();
+    let mut node = Plan::new("unborn").table(&table).start();
 
-    for (name, ..) in &cases {
+    for name in &names {
         let file = format!("{name}.pid");
         let command = format!("tail\0-f\0{}\0", node.dir.join(&file).display());
         let is_running = || {
-            let all = std::fs::read_dir("/proc").expect("/proc").flatten();
-            all.into_iter()
-                .any(|one| std::fs::read(one.path().join("cmdline")).is_ok_and(|cmdline| cmdline == command.as_bytes()))
+            let processes = std::fs::read_dir("/proc").expect("/proc").flatten();
+            let mut cmdlines = processes.filter_map(|process| std::fs::read(process.path().join("cmdline")).ok());
+            cmdlines.any(|cmdline| cmdline == command.as_bytes())
         };
         node.wait_for(&file, "\n");
         wait_until("its program runs", SOON, is_running);
         node.wait_state(name, "starting");
 
         let (code, _, err) = crate::initctl_status::initctl(&["stop", name, "--wait", "--pid", &node.pid.to_string()]);
-        assert_eq!((code, is_running()), (Some(0), false), "{name}: {err}{}", node.read("out"));
+        assert_eq!(code, Some(0), "{name}: {err}{}", node.read("out"));
+        assert!(!is_running(), "{name}: {err}{}", node.read("out"));
     }
 
     assert!(!node.read("out").contains("killing"), "{}", node.read("out"));
@@ -460,7 +468,8 @@ fn a_stop_kills_the_group_of_a_main_process_that_is_not_its_leader() {
     wait_until("its leader is an orphan", SOON, || daemons() > 0);
 
     let (code, _, err) = crate::initctl_status::initctl(&["stop", "web", "--wait", "--pid", &node.pid.to_string()]);
-    assert_eq!((code, daemons()), (Some(0), 0), "{err}");
+    assert_eq!(code, Some(0), "{err}");
+    assert_eq!(daemons(), 0, "{err}");
 }
 
 #[test]

@@ -12,7 +12,7 @@ use clusteros_init::sys::signal::queue;
 use clusteros_init::unit::{Operation, Request, UnitId};
 
 use crate::log_lines::COUNTER;
-use crate::reexec::{programs, reexec_counts, replace_program};
+use crate::reexec::{Reexecs, programs, reexec_counts, replace_program};
 use kit::need;
 use kit::{Node, Plan, SOON, wait_until};
 
@@ -40,17 +40,17 @@ fn logd_is_upgraded_with_pid_1_and_loses_no_line() {
         replace(&logd);
         replace(&init);
         node.signal(libc::SIGUSR2);
-        // The three counts are of re-execs on request, of refused ones, and of those after a fault.
-        wait_until("it went on", SOON, || reexec_counts(&node) == (round, 0, 0));
+        wait_until("PID 1 has re-executed", SOON, || reexec_counts(&node) == Reexecs::on_request(round));
         wait_until("the new logd runs", SOON, || node.unit_pid("logd").is_some_and(|pid| pid != logd_pid));
         node.wait_state("logd", "up");
         logd_pid = node.unit_pid("logd").expect("its pid");
-        assert_eq!((kit::exe(logd_pid), kit::exe(node.pid)), (Some(logd.clone()), Some(init.clone())));
+        assert_eq!(kit::exe(logd_pid), Some(logd.clone()));
+        assert_eq!(kit::exe(node.pid), Some(init.clone()));
     }
 
     // If its program is the same, logd is not restarted.
     node.signal(libc::SIGUSR2);
-    wait_until("it went on", SOON, || reexec_counts(&node) == (3, 0, 0));
+    wait_until("PID 1 has re-executed", SOON, || reexec_counts(&node) == Reexecs::on_request(3));
     assert_eq!(node.unit_pid("logd"), Some(logd_pid));
 
     // The unit with index 1 is logd.
@@ -96,7 +96,7 @@ fn a_unit_keeps_its_original_stop_command_over_reload_and_reexec() {
 
     for round in 1..=2 {
         node.signal(libc::SIGUSR2);
-        wait_until("it went on", SOON, || reexec_counts(&node) == (round, 0, 0));
+        wait_until("PID 1 has re-executed", SOON, || reexec_counts(&node) == Reexecs::on_request(round));
     }
 
     queue_request(&node, 0, Operation::Restart, 2);

@@ -43,8 +43,8 @@ fn reaches_the_group(node: &Node) -> bool {
 
 /// Finds the descendant whose pid inside the namespace is `inner`, and returns its pid outside.
 fn descendant(of: i32, inner: i32) -> Option<i32> {
-    let is_wanted = |pid: &i32| kit::fact(*pid, "NSpid").split_ascii_whitespace().last() == Some(&inner.to_string());
-    kit::children(of).into_iter().find_map(|pid| if is_wanted(&pid) { Some(pid) } else { descendant(pid, inner) })
+    let is_wanted = |pid: i32| kit::inner_pid(pid) == Some(inner);
+    kit::children(of).into_iter().find_map(|pid| if is_wanted(pid) { Some(pid) } else { descendant(pid, inner) })
 }
 
 #[test]
@@ -187,7 +187,8 @@ fn kill_after_also_applies_to_the_children_of_a_shell() {
     need!(kit::no_namespaces());
     // Each row: the value of `--kill-after`, the seconds that the server needs to stop, and what it writes. With the
     // default limit, the first server would be killed, and the second would finish.
-    let nodes = [("60s", 6, "bye\n"), ("300ms", 4, "")].map(|(limit, seconds, expected)| {
+    let mut nodes = Vec::new();
+    for (limit, seconds, expected) in [("60s", 6, "bye\n"), ("300ms", 4, "")] {
         let server = format!(
             "trap 'sleep {seconds}; echo bye > @/bye; exit' TERM; echo up > @/got; while :; do sleep 0.1; done"
         );
@@ -195,8 +196,8 @@ fn kill_after_also_applies_to_the_children_of_a_shell() {
         let node = Plan::new("children").arguments(&arguments).start();
         node.wait_for("got", "up");
         node.signal(libc::SIGTERM);
-        (node, expected)
-    });
+        nodes.push((node, expected));
+    }
 
     for (mut node, expected) in nodes {
         node.end();

@@ -57,8 +57,8 @@ fn every_probe_of_every_peer() {
     assert!(!peers.is_empty(), "UNDER_TEST names no init that is installed");
 
     let columns: Vec<Vec<String>> = std::thread::scope(|scope| {
-        let run = |peer: &'static Peer| move || PROBES.iter().map(|probe| (probe.run)(peer)).collect();
-        let threads: Vec<_> = peers.iter().map(|peer| scope.spawn(run(peer))).collect();
+        let run = |peer: &Peer| PROBES.iter().map(|probe| (probe.run)(peer)).collect();
+        let threads: Vec<_> = peers.iter().map(|peer| scope.spawn(move || run(peer))).collect();
         threads.into_iter().map(|column| column.join().expect("the probes of a peer")).collect()
     });
 

@@ -90,8 +90,13 @@ impl Suite {
         let mut wrong = Vec::new();
         for case in self.cases {
             let actual = case.run(&ours);
-            let theirs = original.as_deref().map_or_else(|| case.expected.to_owned(), |path| case.run(path));
-            same += usize::from(actual == theirs);
+            let theirs = match &original {
+                Some(path) => case.run(path),
+                None => case.expected.to_owned(),
+            };
+            if actual == theirs {
+                same += 1;
+            }
             if actual != case.expected || theirs != actual {
                 let Case { name, expected: wanted, .. } = case;
                 wrong.push(format!("{}: {name}: wanted {wanted:?}, ours {actual:?}, theirs {theirs:?}", self.name));

@@ -2,8 +2,8 @@
 //!
 //! Each method of a `Scenario` is one event or setting. For example, `at(20).exec("web").exit("web", 1)` sets the clock
 //! to 20 ms, lets the main process of `web` execute its program, and lets it exit with status 1. `tick` jumps to the
-//! next deadline, and `matches` compares the transcript with a golden file. `UnitId(N)` is the unit at index N of the
-//! table.
+//! next deadline, and `assert_golden` compares the transcript with a golden file. `UnitId(N)` is the unit at index N of
+//! the table.
 //!
 //! `BLESS=1` writes the golden files again. Check the diff before you commit it.
 
@@ -82,7 +82,7 @@ fn a_node_starts_in_order_and_stops_in_reverse() {
     scenario.at(5_010).exit("k3s", 0);
     scenario.at(5_020).killed("gossip", SIGTERM);
     scenario.exec_stop("wg0").exit_stop("wg0", 0);
-    scenario.matches("start-and-stop");
+    scenario.assert_golden("start-and-stop");
 }
 
 /// k3s binds to wg0, so a restart of wg0 stops k3s first, and starts it again afterwards.
@@ -91,7 +91,7 @@ fn what_is_bound_stops_with_a_lost_bind_and_comes_back_after_it() {
     let mut scenario = started();
     scenario.at(60_000).handle(Event::Request(Request { unit: UnitId(1), wish: Operation::Restart }));
     restart_wg0_and_k3s(&mut scenario, 60_100);
-    scenario.matches("binds");
+    scenario.assert_golden("binds");
 }
 
 #[test]
@@ -105,7 +105,7 @@ fn the_last_transitions_are_remembered_with_why() {
     scenario.handle(Event::Request(Request { unit: UnitId(3), wish: Operation::Start })).exec("k3s");
     scenario.at(80_000).handle(Event::Shutdown(Goal::Exit));
     scenario.history("identity").history("wg0").history("gossip").history("k3s");
-    scenario.matches("history");
+    scenario.assert_golden("history");
 }
 
 #[test]
@@ -127,7 +127,7 @@ fn failures_back_off_and_say_what_comes_next() {
     scenario.tick().exec("crash").tick().killed("slow", SIGTERM);
     scenario.at(200_000).killed("crash", SIGABRT);
 
-    scenario.matches("failures");
+    scenario.assert_golden("failures");
 }
 
 #[test]
@@ -149,7 +149,7 @@ fn a_unit_that_fails_too_often_is_given_up() {
     // A failure is forgotten after a minute.
     scenario.exec("crash").at(60_000).exit("crash", 2).tick().exec("crash").at(70_000).exit("crash", 2).status();
 
-    scenario.matches("give-up");
+    scenario.assert_golden("give-up");
 }
 
 #[test]
@@ -170,24 +170,24 @@ fn a_unit_that_is_given_up_can_end_the_node_with_its_status() {
         scenario.at(10).killed("crash", SIGABRT).exit("main", 0).killed("other", SIGTERM);
 
         // 134 is 128 plus SIGABRT.
-        scenario.halted_with(goal, 134);
+        scenario.assert_halted_with(goal, 134);
         if name == "shutdown" {
-            scenario.matches("give-up-shutdown");
+            scenario.assert_golden("give-up-shutdown");
         }
     }
 
     // If the unit's last exit status was 0, the node still exits with 1.
     let rule = GiveUp { after: 1, within: Duration::from_secs(60), then: GiveUpAction::Shutdown };
     let mut scenario = Scenario::new(vec![Unit { give_up: Some(rule), ..unit("a") }]);
-    scenario.exec("a").exit("a", 0).halted_with(Goal::Exit, 1);
+    scenario.exec("a").exit("a", 0).assert_halted_with(Goal::Exit, 1);
 
     // A unit without restarts gives up at its first failure, whatever the count in `give-up`. A permanent failure does
     // not shut the node down.
     let rule = GiveUp { then: GiveUpAction::Shutdown, ..GiveUp::default() };
     let once = || Unit { give_up: Some(rule), restart: Restart::Never, ..unit("once") };
-    Scenario::new(vec![once()]).exec("once").exit("once", 3).halted_with(Goal::Exit, 3);
+    Scenario::new(vec![once()]).exec("once").exit("once", 3).assert_halted_with(Goal::Exit, 3);
     let mut scenario = Scenario::new(vec![Unit { permanent_exit: vec![ExitRule::Code(3)], ..once() }]);
-    scenario.exec("once").exit("once", 3).status().matches("give-up-permanent");
+    scenario.exec("once").exit("once", 3).status().assert_golden("give-up-permanent");
 }
 
 #[test]
@@ -196,7 +196,7 @@ fn a_readiness_probe_repeats_until_it_succeeds() {
     let start_timeout = Some(Duration::from_secs(30));
     let mut scenario = Scenario::new(vec![Unit { ready, start_timeout, ..unit("a") }, unit("b")]);
 
-    scenario.exec("a").exec("b").at(100).exit_probe("a", 1).status().tick().no_probe("a", ENOENT);
+    scenario.exec("a").exec("b").at(100).exit_probe("a", 1).status().tick().probe_exec_failed("a", ENOENT);
     scenario.next_fork_fails("a", EAGAIN).tick().tick();
 
     // The probe hangs. It is killed, and the next one starts only after its end.
@@ -209,7 +209,7 @@ fn a_readiness_probe_repeats_until_it_succeeds() {
     scenario.at(61_000).exit("a", 1).exit_probe("a", 0).at(62_000).exec("a");
     scenario.handle(Event::Shutdown(Goal::Exit)).killed_probe("a").killed("a", SIGTERM).killed("b", SIGTERM);
 
-    scenario.matches("probe");
+    scenario.assert_golden("probe");
 }
 
 #[test]
@@ -217,7 +217,7 @@ fn a_newline_makes_only_a_unit_with_ready_fd_ready() {
     let fd = Unit { ready: Ready::Fd(3), ..unit("fd") };
     let mut scenario = Scenario::new(vec![fd, Unit { ready: Ready::Notify, ..unit("other") }]);
     scenario.exec("fd").exec("other").ready("fd").newline("other").status().at(50).newline("fd").newline("fd");
-    scenario.matches("newline");
+    scenario.assert_golden("newline");
 }
 
 #[test]
@@ -243,7 +243,7 @@ fn a_finish_command_runs_after_each_end() {
     scenario.at(60_000).handle(Event::Shutdown(Goal::Exit)).killed("b", SIGTERM).exit_finish("b", 0);
     scenario.killed("a", SIGKILL).exec_stop("a").exit_stop("a", 0).exit_finish("a", 0);
 
-    scenario.matches("finish");
+    scenario.assert_golden("finish");
 }
 
 /// The units have the dependencies of k3s in the shipped table: `k3s` binds to `pods`, and the unit `node` needs `k3s`.
@@ -285,7 +285,7 @@ fn a_stop_command_knows_what_the_stop_is_for() {
     scenario.at(421_000).exit_stop("k3s", 0).at(425_000).exit("k3s", 0).at(426_000).handle(Event::Shutdown(Goal::Exit));
     scenario.exit_stop("pods", 0);
 
-    scenario.matches("stopping");
+    scenario.assert_golden("stopping");
 }
 
 #[test]
@@ -307,7 +307,7 @@ fn a_done_unit_stays_done_while_its_finish_command_runs() {
     }
     scenario.killed_finish("done");
 
-    scenario.matches("finish-done");
+    scenario.assert_golden("finish-done");
 }
 
 #[test]
@@ -336,7 +336,7 @@ fn a_unit_that_misses_its_watchdog_is_ended() {
     scenario.sends("b", Notice::WatchdogSpan(Duration::ZERO)).tick().exec("a").ready("a");
     scenario.handle(Event::Shutdown(Goal::Exit)).tick().status();
 
-    scenario.matches("watchdog");
+    scenario.assert_golden("watchdog");
 }
 
 #[test]
@@ -346,7 +346,7 @@ fn a_unit_without_restart_fails_at_its_time_limit() {
     let silent = Unit { restart: Restart::Never, watchdog: Some(Duration::from_secs(9)), ..unit("silent") };
     let mut scenario = Scenario::new(vec![slow, silent]);
     scenario.exec("slow").exec("silent").tick().killed("slow", SIGTERM).tick().killed("silent", SIGABRT).tick();
-    scenario.matches("never-again");
+    scenario.assert_golden("never-again");
 }
 
 #[test]
@@ -355,7 +355,7 @@ fn a_start_request_during_the_stop_of_a_failed_unit_skips_the_backoff() {
     let mut scenario = Scenario::new(vec![Unit { ready: Ready::Notify, start_timeout, ..unit("slow") }]);
     scenario.exec("slow").tick().handle(Event::Request(Request { unit: UnitId(0), wish: Operation::Start }));
     scenario.killed("slow", SIGTERM).exec("slow");
-    scenario.matches("asked-while-it-stops");
+    scenario.assert_golden("asked-while-it-stops");
 }
 
 #[test]
@@ -369,7 +369,7 @@ fn a_signal_is_passed_on_as_its_unit_wants_it() {
     for signal in [SIGWINCH, SIGURG, RTMIN + 9, SIGIO] {
         scenario.handle(Event::Forwarded(Signal(signal)));
     }
-    scenario.matches("forward");
+    scenario.assert_golden("forward");
 }
 
 #[test]
@@ -378,7 +378,7 @@ fn a_reload_signals_a_unit_that_is_up_and_has_a_reload_signal() {
     let reload = |unit| Event::Request(Request { unit: UnitId(unit), wish: Operation::Reload });
     scenario.handle(reload(0)).exec("a").exec("b").handle(reload(0)).handle(reload(1));
     scenario.handle(Event::Shutdown(Goal::Exit)).handle(reload(0)).killed("a", SIGTERM).killed("b", SIGTERM);
-    scenario.matches("reload-signal");
+    scenario.assert_golden("reload-signal");
 }
 
 #[test]
@@ -432,10 +432,10 @@ fn every_failure_before_exec_is_named() {
         (Stage::Exec, ENOENT, 1),
         (Stage::Exec, ENOEXEC, 0),
     ] {
-        scenario.stopped_at("web", stage, errno, detail).tick();
+        scenario.failed_before_exec("web", stage, errno, detail).tick();
     }
 
-    scenario.matches("attributes");
+    scenario.assert_golden("attributes");
 }
 
 #[test]
@@ -446,7 +446,7 @@ fn a_deaf_unit_is_killed_and_a_stuck_one_is_left_behind() {
     scenario.at(11_000).tick().killed("deaf", SIGKILL);
     scenario.orphans(1);
     scenario.at(21_000).tick().tick().tick();
-    scenario.matches("deaf-and-stuck");
+    scenario.assert_golden("deaf-and-stuck");
 }
 
 /// A second request to shut down shortens the stop timeouts, and a third one kills the remaining units.
@@ -458,7 +458,7 @@ fn asking_again_hurries_and_a_third_time_kills() {
     scenario.at(1_100).handle(Event::Shutdown(Goal::Exit));
     scenario.at(1_200).killed("a", SIGTERM);
     scenario.at(1_300).handle(Event::Shutdown(Goal::Exit)).killed("b", SIGKILL);
-    scenario.matches("hurry");
+    scenario.assert_golden("hurry");
 }
 
 #[test]
@@ -467,7 +467,7 @@ fn after_a_second_request_each_unit_has_a_second_to_stop() {
     scenario.exec("a").exec("b");
     scenario.at(1_000).handle(Event::Shutdown(Goal::Exit));
     scenario.at(1_100).handle(Event::Shutdown(Goal::Exit)).tick().killed("b", SIGKILL).at(2_900).killed("a", SIGTERM);
-    scenario.matches("hurry-in-order");
+    scenario.assert_golden("hurry-in-order");
 }
 
 #[test]
@@ -479,11 +479,11 @@ fn the_end_of_the_command_is_the_end_of_the_node() {
     scenario.orphans(2);
     scenario.at(3_000).killed("main", SIGKILL).killed("side", SIGTERM);
     scenario.orphans(0).at(3_200).orphan_ends();
-    scenario.matches("command");
+    scenario.assert_golden("command");
 
     let mut scenario = Scenario::new(vec![Unit { wants: Vec::new(), exec: vec!["/no/such".into()], ..command }]);
     scenario.exec_failed("main", ENOENT);
-    scenario.matches("command-not-found");
+    scenario.assert_golden("command-not-found");
 }
 
 #[test]
@@ -497,7 +497,7 @@ fn a_foreign_notification_and_refused_requests_change_nothing() {
     scenario.handle(Event::Shutdown(Goal::Exit));
     scenario.handle(Event::Request(Request { unit: UnitId(0), wish: Operation::Start }));
     scenario.killed("a", SIGTERM);
-    scenario.matches("refused");
+    scenario.assert_golden("refused");
 }
 
 #[test]
@@ -509,7 +509,7 @@ fn other_processes_of_a_unit_may_notify_only_with_notify_from_cgroup() {
     scenario.notify_as_kin("shut", 4712, vec![Notice::Ready]);
     scenario.notify_as_kin("open", 4713, vec![Notice::Ready]);
     scenario.status();
-    scenario.matches("notify-from");
+    scenario.assert_golden("notify-from");
 }
 
 #[test]
@@ -527,13 +527,13 @@ fn a_service_hands_over_to_another_process() {
         .at(30)
         .handle(Event::Exited { pid: Pid(501), how: ExitReason::Signal { signal: Signal(SIGTERM), core: false } })
         .status();
-    scenario.matches("hands-over");
+    scenario.assert_golden("hands-over");
 
     // One message names the new main process and reports readiness. Then that process crashes.
     let mut scenario = Scenario::new(vec![Unit { ready: Ready::Notify, ..unit("web") }]);
     scenario.exec("web").notify("web", 101, vec![main(501, Some(501)), Notice::Ready]).exit("web", 0).status();
     scenario.at(10).handle(Event::Exited { pid: Pid(501), how: ExitReason::Code(3) });
-    scenario.matches("hands-over-and-crashes");
+    scenario.assert_golden("hands-over-and-crashes");
 }
 
 #[test]
@@ -547,7 +547,7 @@ fn a_reload_is_done_when_the_service_says_so() {
     scenario.at(6_000).handle(reload()).at(6_999).tick().at(7_000).tick().status();
     // The service exits during the next reload.
     scenario.at(8_000).sends("web", Notice::Reloading).exit("web", 1).exec("web").ready("web").status();
-    scenario.matches("reloads");
+    scenario.assert_golden("reloads");
 }
 
 #[test]
@@ -558,7 +558,7 @@ fn a_service_that_goes_into_the_background_is_followed_and_told_how_to_stay() {
     scenario.exec("late").at(20).continues_as(600).exit("late", 0).status().notify("late", 600, vec![Notice::Ready]);
     // This process is the main one now, so its exit counts.
     scenario.group_survives(false).at(5_000).handle(Event::Exited { pid: Pid(500), how: ExitReason::Code(1) });
-    scenario.history("web").matches("background");
+    scenario.history("web").assert_golden("background");
 
     // Each service is ready before its parent has exited. One parent names the service as the main process after that.
     let units = ["forks", "names"].map(|name| Unit { ready: Ready::Notify, ..unit(name) });
@@ -567,7 +567,7 @@ fn a_service_that_goes_into_the_background_is_followed_and_told_how_to_stay() {
     scenario.at(20).continues_as(500).exit("forks", 0).status();
     let named = Notice::MainPid { pid: Pid(600), group: Some(Pid(600)) };
     scenario.exec("names").at(30).notify("names", 600, vec![Notice::Ready]).sends("names", named).status();
-    scenario.matches("ready-before-it-is-followed");
+    scenario.assert_golden("ready-before-it-is-followed");
 
     // With `kill = "main"` a daemonizing service is tracked, too. Otherwise it would be restarted while its daemon
     // runs.
@@ -577,7 +577,7 @@ fn a_service_that_goes_into_the_background_is_followed_and_told_how_to_stay() {
     scenario
         .at(3_000)
         .handle(Event::Request(Request { unit: UnitId(0), wish: Operation::Stop }))
-        .matches("background-alone");
+        .assert_golden("background-alone");
 
     // After a crash no leftover process is adopted as the main process. Leftovers get the stop signal before the next
     // start.
@@ -593,7 +593,7 @@ fn a_service_that_goes_into_the_background_is_followed_and_told_how_to_stay() {
         .tick()
         .group_survives(false)
         .tick();
-    scenario.exec("web").history("web").matches("left-behind");
+    scenario.exec("web").history("web").assert_golden("left-behind");
 }
 
 #[test]
@@ -614,7 +614,7 @@ fn a_process_group_is_not_killed_once_another_unit_has_its_number() {
         .group_survives(false)
         .tick();
 
-    scenario.status().matches("group-number-reused");
+    scenario.status().assert_golden("group-number-reused");
 }
 
 #[test]
@@ -625,7 +625,7 @@ fn killed_processes_have_ended_before_the_next_start() {
     scenario.tick().status().group_survives(false).tick().exec("web");
     // Others are in uninterruptible sleep.
     scenario.at(10_000).group_survives(true).exit("web", 1).at(12_000).tick();
-    scenario.at(21_999).tick().status().at(22_000).tick().exec("web").matches("killed-leftovers");
+    scenario.at(21_999).tick().status().at(22_000).tick().exec("web").assert_golden("killed-leftovers");
 }
 
 #[test]
@@ -657,7 +657,7 @@ fn a_oneshot_leaves_the_service_that_it_has_started() {
         .group_survives(false)
         .tick();
 
-    scenario.status().history("start").matches("starts-a-service");
+    scenario.status().history("start").assert_golden("starts-a-service");
 }
 
 #[test]
@@ -682,7 +682,7 @@ fn a_service_can_extend_its_start_and_stop_timeouts() {
     scenario.handle(Event::Shutdown(Goal::Exit)).sends("db", Notice::ExtendTimeout(Duration::from_secs(3600))).status();
     scenario.at(600_000).tick().killed("db", SIGKILL);
 
-    scenario.matches("extended");
+    scenario.assert_golden("extended");
 }
 
 #[test]
@@ -693,7 +693,13 @@ fn endless_timeout_extensions_take_only_half_of_the_shutdown_budget() {
     for second in 101..130 {
         scenario.at(second * 1_000).sends("web", Notice::ExtendTimeout(Duration::from_secs(20)));
     }
-    scenario.tick().killed("web", SIGKILL).status().at(131_000).killed("db", SIGTERM).matches("extended-without-end");
+    scenario
+        .tick()
+        .killed("web", SIGKILL)
+        .status()
+        .at(131_000)
+        .killed("db", SIGTERM)
+        .assert_golden("extended-without-end");
 }
 
 #[test]
@@ -705,7 +711,7 @@ fn a_stopping_notice_does_not_apply_to_the_next_main_process() {
     // After a service has sent STOPPING=1, no leftover process is adopted as its main process.
     scenario.notify("web", 501, vec![Notice::Stopping]).continues_as(600).group_survives(true);
     scenario.handle(Event::Exited { pid: Pid(501), how: ExitReason::Code(0) }).at(60_100).group_survives(false).tick();
-    scenario.matches("stops-and-hands-over");
+    scenario.assert_golden("stops-and-hands-over");
 }
 
 #[test]
@@ -713,7 +719,7 @@ fn a_stopping_notice_starts_the_stop_timeout() {
     let mut scenario = Scenario::new(vec![Unit { ready: Ready::Notify, ..unit("web") }]);
     scenario.exec("web").ready("web").at(1_000).sends("web", Notice::Stopping).status().at(40_000).tick();
     scenario.killed("web", SIGTERM);
-    scenario.matches("says-that-it-stops");
+    scenario.assert_golden("says-that-it-stops");
 }
 
 #[test]
@@ -724,7 +730,7 @@ fn a_want_is_waited_for_thirty_seconds_and_no_longer() {
     scenario.status();
     scenario.at(29_999).tick().status();
     scenario.at(30_000).tick().exec("eager");
-    scenario.matches("wants");
+    scenario.assert_golden("wants");
 }
 
 /// The unit still gets its stop signal if its stop command fails or cannot be forked.
@@ -739,13 +745,13 @@ fn a_stop_command_that_fails_does_not_stop_the_stop() {
         .exec_stop("a")
         .exit_stop("a", 3)
         .killed("a", SIGTERM);
-    scenario.matches("stop-command-fails");
+    scenario.assert_golden("stop-command-fails");
 
     let mut scenario = Scenario::new(vec![with_stop]);
     scenario.exec("a");
     scenario.next_fork_fails("a", ENOMEM);
     scenario.at(100).handle(Event::Shutdown(Goal::Exit)).killed("a", SIGTERM);
-    scenario.matches("stop-command-not-made");
+    scenario.assert_golden("stop-command-not-made");
 }
 
 #[test]
@@ -755,7 +761,7 @@ fn logd_stops_last() {
     scenario.exec("logd").exec("a");
     scenario.at(10).killed("logd", SIGKILL).tick().exec("logd");
     scenario.at(2_000).handle(Event::Shutdown(Goal::Exit)).killed("a", SIGTERM).at(2_010).exit("logd", 0);
-    scenario.matches("logd");
+    scenario.assert_golden("logd");
 }
 
 #[test]
@@ -772,7 +778,7 @@ fn logd_comes_back_while_others_stop() {
         .exec("logd")
         .at(11_000)
         .killed("a", SIGTERM);
-    scenario.matches("logd-comes-back");
+    scenario.assert_golden("logd-comes-back");
 }
 
 #[test]
@@ -805,7 +811,7 @@ fn a_reload_restarts_what_changed_and_what_binds_to_it() {
     scenario.at(70_000).reload(modified(node_units(), exec), &[]);
     restart_wg0_and_k3s(&mut scenario, 70_100);
 
-    scenario.matches("reload-restarts");
+    scenario.assert_golden("reload-restarts");
 }
 
 #[test]
@@ -817,7 +823,7 @@ fn stop_and_start_requests_do_not_cancel_the_restart_of_a_changed_unit() {
     let request = |wish| Event::Request(Request { unit: UnitId(0), wish });
     scenario.at(20).handle(request(Operation::Stop)).handle(request(Operation::Start));
     scenario.at(30).killed("above", SIGTERM).killed("below", SIGTERM).exec("below").exec("above");
-    scenario.matches("reload-and-stop-and-start");
+    scenario.assert_golden("reload-and-stop-and-start");
 }
 
 #[test]
@@ -831,7 +837,7 @@ fn a_failed_unit_that_a_reload_skips_does_not_shut_the_node_down() {
     // The unit has failed, and its condition becomes false before it has stopped.
     scenario.exec("web").at(5_000).tick();
     scenario.at(6_000).reload(vec![Unit { when, ..once }], &[("web", "there is no /a")]);
-    scenario.at(7_000).killed("web", SIGTERM).matches("failed-and-skipped");
+    scenario.at(7_000).killed("web", SIGTERM).assert_golden("failed-and-skipped");
 }
 
 #[test]
@@ -853,7 +859,7 @@ fn a_reload_stops_what_is_removed_in_reverse_and_forgets_it() {
     scenario.exec_stop("wg0").exit_stop("wg0", 0);
     scenario.at(60_200).handle(Event::Shutdown(Goal::Exit)).reload(node_units(), &[]);
 
-    scenario.matches("reload-removes");
+    scenario.assert_golden("reload-removes");
 }
 
 #[test]
@@ -880,7 +886,7 @@ fn a_reload_takes_up_failed_units_and_conditions() {
 
     // The disk exists now: each reload checks the conditions of skipped units again.
     scenario.at(50).reload(second.clone(), &[]);
-    scenario.matches("reload-conditions");
+    scenario.assert_golden("reload-conditions");
 
     // The disk exists again before the unit has stopped.
     let mut scenario = Scenario::new(units());
@@ -895,7 +901,7 @@ fn a_unit_that_does_not_stop_leaves_time_for_the_others() {
     let web = Unit { needs, stop_timeout: Duration::from_secs(60), ..unit("web") };
     let mut scenario = Scenario::new(vec![unit("db"), web]);
     scenario.exec("db").exec("web").at(1_000).handle(Event::Shutdown(Goal::Exit)).tick().killed("web", SIGKILL);
-    scenario.at(35_000).exit("db", 0).matches("shared-budget");
+    scenario.at(35_000).exit("db", 0).assert_golden("shared-budget");
 }
 
 #[test]
@@ -927,7 +933,7 @@ fn a_service_that_outlives_its_shell_gets_the_stop_timeout() {
     scenario.group_survives(true).killed("shell", SIGTERM).at(29_999).tick().tick();
     scenario.group_survives(false).tick().exit_finish("shell", 0).killed("base", SIGTERM);
 
-    scenario.matches("behind-a-shell");
+    scenario.assert_golden("behind-a-shell");
 }
 
 #[test]
@@ -935,7 +941,7 @@ fn a_stop_command_that_hangs_is_no_reason_to_kill() {
     let stop = Some(vec!["wait".to_owned()]);
     let mut scenario = Scenario::new(vec![Unit { stop, stop_timeout: Duration::from_secs(3), ..unit("a") }]);
     scenario.exec("a").at(10).handle(Event::Request(Request { unit: UnitId(0), wish: Operation::Stop })).exec_stop("a");
-    scenario.tick().killed_stop("a").at(5_000).exit("a", 0).matches("stop-command-hangs");
+    scenario.tick().killed_stop("a").at(5_000).exit("a", 0).assert_golden("stop-command-hangs");
 }
 
 #[test]
@@ -943,7 +949,7 @@ fn a_unit_that_announced_its_stop_has_no_watchdog() {
     let watchdog = Some(Duration::from_secs(1));
     let mut scenario = Scenario::new(vec![Unit { watchdog, restart: Restart::OnFailure, ..unit("a") }]);
     scenario.exec("a");
-    scenario.at(500).sends("a", Notice::Stopping).tick().matches("stopping-watched");
+    scenario.at(500).sends("a", Notice::Stopping).tick().assert_golden("stopping-watched");
 }
 
 #[test]
@@ -961,7 +967,7 @@ fn at_the_end_of_the_node_a_stop_command_leaves_time_for_its_service() {
         .at(40_000)
         .group_survives(false)
         .tick()
-        .matches("stop-command-hangs-at-the-end");
+        .assert_golden("stop-command-hangs-at-the-end");
 }
 
 #[test]
@@ -984,7 +990,7 @@ fn done_units_take_no_share_of_the_shutdown_budget() {
         .at(50_000)
         .exit("web", 0);
 
-    scenario.matches("shared-budget-done");
+    scenario.assert_golden("shared-budget-done");
 }
 
 #[test]
@@ -1001,14 +1007,14 @@ fn a_suspended_node_misses_no_deadline() {
         .sends("a", Notice::Watchdog)
         .exit("migrate", 0);
 
-    scenario.matches("asleep");
+    scenario.assert_golden("asleep");
 }
 
 #[test]
 fn a_short_delay_of_pid_1_does_not_extend_the_watchdog() {
     let mut scenario = Scenario::new(vec![Unit { watchdog: Some(Duration::from_secs(3)), ..unit("hangs") }]);
     scenario.exec("hangs").suspend(3_250).handle(Event::Tick);
-    scenario.matches("awake-a-little-late");
+    scenario.assert_golden("awake-a-little-late");
 }
 
 #[test]
@@ -1027,7 +1033,7 @@ fn a_deadline_is_extended_only_once() {
         scenario.suspend(3_300).handle(Event::Tick);
     }
 
-    scenario.matches("asleep-again-and-again");
+    scenario.assert_golden("asleep-again-and-again");
 }
 
 #[test]
@@ -1038,7 +1044,7 @@ fn a_unit_stuck_in_the_kernel_has_failed() {
     scenario.exec("migrate").exec("asked").tick().tick().tick().status();
     scenario.at(50_000).handle(Event::Request(Request { unit: UnitId(1), wish: Operation::Start }));
     // The processes finally exit. Only the unit with a start request runs again.
-    scenario.at(60_000).killed("migrate", SIGKILL).killed("asked", SIGKILL).matches("stuck-and-failed");
+    scenario.at(60_000).killed("migrate", SIGKILL).killed("asked", SIGKILL).assert_golden("stuck-and-failed");
 }
 
 #[test]
@@ -1072,7 +1078,7 @@ fn a_oneshot_that_completes_with_a_stop_pending_runs_its_stop_command() {
 
     // The node shuts down before `mount` is done. `web`, which no longer waited for it, stops first.
     scenario.at(30_000).tick().exec("web").at(40_000).handle(Event::Shutdown(Goal::Exit)).at(40_100).exit("mount", 0);
-    scenario.killed("web", SIGTERM).exit_stop("mount", 0).matches("done-and-undone");
+    scenario.killed("web", SIGTERM).exit_stop("mount", 0).assert_golden("done-and-undone");
 }
 
 #[test]
@@ -1091,7 +1097,7 @@ fn stop_and_start_requests_do_not_cancel_a_pending_restart() {
 
     // A pending stop request is kept, too.
     scenario.at(30).handle(request(Operation::Stop)).handle(request(Operation::Start));
-    scenario.at(40).killed("web", SIGTERM).killed("db", SIGTERM).exec("db").exec("web").matches("stop-and-start");
+    scenario.at(40).killed("web", SIGTERM).killed("db", SIGTERM).exec("db").exec("web").assert_golden("stop-and-start");
 }
 
 #[test]
@@ -1105,7 +1111,7 @@ fn a_suspension_during_the_start_changes_neither_order_nor_time_limits() {
     ]);
     scenario.exec("db").exec("probed").at(1_000).suspend(60_000).handle(Event::Tick);
     scenario.sends("db", Notice::ExtendTimeout(Duration::from_secs(5))).exit_probe("probed", 0);
-    scenario.at(62_000).ready("db").exec("web").matches("asleep-at-the-start");
+    scenario.at(62_000).ready("db").exec("web").assert_golden("asleep-at-the-start");
 }
 
 #[test]
@@ -1114,10 +1120,10 @@ fn a_unit_whose_health_probes_fail_in_a_row_is_started_again() {
     let mut scenario = Scenario::new(vec![Unit { health: Some(Health { probe, fails: 2 }), ..unit("web") }]);
     scenario.exec("web").tick().exit_probe("web", 1).tick().exit_probe("web", 0);
     // A probe that cannot start for lack of resources does not count as a failure.
-    scenario.tick().no_probe("web", ENOMEM).tick().exit_probe("web", 1);
+    scenario.tick().probe_exec_failed("web", ENOMEM).tick().exit_probe("web", 1);
     // The next probe hangs, which is the second failure.
     scenario.tick().tick().killed_probe("web").killed("web", SIGTERM).exec("web");
-    scenario.tick().exit_probe("web", 0).matches("health");
+    scenario.tick().exit_probe("web", 0).assert_golden("health");
 }
 
 /// A service that is probed every ten seconds, and stopped after this many failures.
@@ -1135,7 +1141,7 @@ fn a_reload_of_health_counts_from_zero() {
     scenario.tick().reload(vec![probed(1)], &[]).killed_probe("web").status();
     scenario.tick().reload(vec![unit("web")], &[]).killed_probe("web").status();
     // A reload adds a probe to a service that is up.
-    scenario.at(60_000).reload(vec![probed(3)], &[]).tick().exit_probe("web", 0).matches("health-reload");
+    scenario.at(60_000).reload(vec![probed(3)], &[]).tick().exit_probe("web", 0).assert_golden("health-reload");
 }
 
 #[test]
@@ -1144,14 +1150,27 @@ fn a_suspended_node_fails_no_health_probe() {
     scenario.exec("web").tick().suspend(60_000).handle(Event::Tick).exit_probe("web", 0);
     scenario.tick().suspend(60_000).handle(Event::Tick).exit_probe("web", 0);
     // A suspend extends the timeout of a probe only once.
-    scenario.tick().suspend(6_000).handle(Event::Tick).suspend(6_000).handle(Event::Tick).matches("health-asleep");
+    scenario
+        .tick()
+        .suspend(6_000)
+        .handle(Event::Tick)
+        .suspend(6_000)
+        .handle(Event::Tick)
+        .assert_golden("health-asleep");
 }
 
 #[test]
 fn a_health_probe_that_cannot_be_executed_harms_no_service() {
     let mut scenario = Scenario::new(vec![probed(1)]);
-    scenario.exec("web").tick().no_probe("web", ENOENT).status().tick().no_probe("web", EACCES).status();
-    scenario.tick().exit_probe("web", 0).matches("health-not-run");
+    scenario
+        .exec("web")
+        .tick()
+        .probe_exec_failed("web", ENOENT)
+        .status()
+        .tick()
+        .probe_exec_failed("web", EACCES)
+        .status();
+    scenario.tick().exit_probe("web", 0).assert_golden("health-not-run");
 }
 
 #[test]
@@ -1161,7 +1180,7 @@ fn a_unit_with_a_pid_file_is_up_when_its_daemon_is_known() {
     let main_pid = |pid, group| Notice::MainPid { pid: Pid(pid), group };
     let mut scenario = Scenario::new(vec![daemon]);
     scenario.exec("daemon").sends("daemon", main_pid(1, None)).sends("daemon", main_pid(900, Some(Pid(900))));
-    scenario.handle(Event::Shutdown(Goal::Exit)).matches("pid-file");
+    scenario.handle(Event::Shutdown(Goal::Exit)).assert_golden("pid-file");
 }
 
 #[test]
@@ -1169,7 +1188,7 @@ fn a_daemon_that_wrote_no_pid_file_is_up_when_it_is_found() {
     let mut daemon = Unit { ready: Ready::Notify, ..unit("daemon") };
     daemon.attributes.pid_file = Some("/run/daemon.pid".to_owned());
     let mut scenario = Scenario::new(vec![daemon, Unit { needs: vec![need(0)], ..unit("web") }]);
-    scenario.exec("daemon").at(10_000).continues_as(900).exit("daemon", 0).exec("web").matches("no-pid-file");
+    scenario.exec("daemon").at(10_000).continues_as(900).exit("daemon", 0).exec("web").assert_golden("no-pid-file");
 }
 
 #[test]
@@ -1180,7 +1199,7 @@ fn a_stop_command_is_not_told_of_a_restart_that_never_comes() {
         Unit { restart: Restart::Never, ..slow.clone() },
         Unit { name: "again".to_owned(), ..slow },
     ]);
-    scenario.exec("slow").exec("again").tick().matches("stopping-for-good");
+    scenario.exec("slow").exec("again").tick().assert_golden("stopping-for-good");
 }
 
 #[test]
@@ -1197,7 +1216,7 @@ fn a_unit_that_is_no_longer_skipped_waits_for_its_wants() {
 
     scenario.at(50_000).reload(units("/b"), &[("db", "there is no /b"), ("web", "there is no /b")]);
     scenario.killed("db", SIGTERM).killed("web", SIGTERM).at(90_000).reload(units("/b"), &[]).exec("db").status();
-    scenario.at(91_000).ready("db").exec("web").matches("wants-after-skip");
+    scenario.at(91_000).ready("db").exec("web").assert_golden("wants-after-skip");
 }
 
 #[test]
@@ -1211,14 +1230,14 @@ fn a_reload_does_not_report_stopped_units_as_restarted() {
     let skip = [("disk", "there is no /b")];
     scenario.exec("disk").at(10).reload(units("/b", "old"), &skip).killed("disk", SIGTERM).killed("web", SIGTERM);
     scenario.handle(Event::Request(Request { unit: UnitId(1), wish: Operation::Restart }));
-    scenario.at(20).reload(units("/b", "new"), &skip).matches("reload-idle");
+    scenario.at(20).reload(units("/b", "new"), &skip).assert_golden("reload-idle");
 }
 
 #[test]
 fn the_cause_is_named_where_a_program_may_not_be_executed_or_has_a_tilde() {
     let home = Unit { exec: vec!["~/web".to_owned()], ..unit("home") };
     let mut scenario = Scenario::new(vec![unit("web"), home]);
-    scenario.exec_failed("web", EACCES).exec_failed("home", ENOENT).matches("not-executable");
+    scenario.exec_failed("web", EACCES).exec_failed("home", ENOENT).assert_golden("not-executable");
 }
 
 #[test]
@@ -1230,12 +1249,12 @@ fn a_missing_stop_or_finish_command_causes_one_warning() {
     scenario
         .exec("a")
         .handle(request(Operation::Restart))
-        .no_command("a", Role::Stop)
+        .command_not_found("a", Role::Stop)
         .killed("a", SIGTERM)
-        .no_command("a", Role::Finish);
+        .command_not_found("a", Role::Finish);
 
     // A different error is logged again.
     scenario.exec("a").handle(request(Operation::Stop)).exit_stop("a", 3).killed("a", SIGTERM).exit_finish("a", 4);
 
-    scenario.matches("commands-not-there");
+    scenario.assert_golden("commands-not-there");
 }

@@ -101,7 +101,7 @@ impl Scenario {
     }
 
     /// The main process of a unit fails before exec, at this stage.
-    pub fn stopped_at(&mut self, name: &str, stage: Stage, errno: i32, detail: u32) -> &mut Scenario {
+    pub fn failed_before_exec(&mut self, name: &str, stage: Stage, errno: i32, detail: u32) -> &mut Scenario {
         let pid = self.pid(name, Role::Main);
         self.handle(Event::ExecFailed { pid, error: SpawnError { stage, errno: Errno(errno), detail, runner: None } });
         self.handle(Event::Exited { pid, how: ExitReason::Code(126) })
@@ -115,7 +115,7 @@ impl Scenario {
     }
 
     /// The program of a `stop` or `finish` command does not exist.
-    pub fn no_command(&mut self, name: &str, role: Role) -> &mut Scenario {
+    pub fn command_not_found(&mut self, name: &str, role: Role) -> &mut Scenario {
         let pid = self.pid(name, role);
         self.handle(Event::ExecFailed { pid, error: SpawnError::exec(Errno(libc::ENOENT)) });
         self.handle(Event::Exited { pid, how: ExitReason::Code(127) })
@@ -158,7 +158,7 @@ impl Scenario {
     }
 
     /// The program of a probe cannot be executed.
-    pub fn no_probe(&mut self, name: &str, errno: i32) -> &mut Scenario {
+    pub fn probe_exec_failed(&mut self, name: &str, errno: i32) -> &mut Scenario {
         let pid = self.pid(name, Role::Probe);
         self.handle(Event::ExecFailed { pid, error: SpawnError::exec(Errno(errno)) });
         self.exit_probe(name, 127)
@@ -310,7 +310,7 @@ impl Scenario {
 
     /// Checks that the node has ended with this goal and status.
     #[track_caller]
-    pub fn halted_with(&mut self, goal: Goal, status: u8) -> &mut Scenario {
+    pub fn assert_halted_with(&mut self, goal: Goal, status: u8) -> &mut Scenario {
         let verdict = format!("{:?}", Action::Halt(Verdict { goal, status }));
         assert!(self.text.contains(&verdict), "no {verdict} in:\n{}", self.text);
         self
@@ -318,7 +318,7 @@ impl Scenario {
 
     /// Compares the transcript with `tests/data/golden/machine/NAME.txt`.
     #[track_caller]
-    pub fn matches(&mut self, name: &str) {
+    pub fn assert_golden(&mut self, name: &str) {
         self.status();
         let path = format!("{}/tests/data/golden/machine/{name}.txt", env!("CARGO_MANIFEST_DIR"));
         if std::env::var_os("BLESS").is_some() {

@@ -40,7 +40,7 @@ fn a_changed_unit_is_stopped_with_its_old_commands() {
         .exec("web")
         .stop_settings("web");
 
-    scenario.matches("reload-undoes-the-old");
+    scenario.assert_golden("reload-undoes-the-old");
 }
 
 #[test]
@@ -66,5 +66,5 @@ fn changed_stop_settings_apply_from_the_next_start() {
         .killed("web", SIGINT)
         .exec("web");
 
-    scenario.stop_settings("web").matches("stop-changes");
+    scenario.stop_settings("web").assert_golden("stop-changes");
 }

@@ -25,7 +25,7 @@ fn a_successful_exit_restarts_a_service_at_once() {
     }
     // Death by SIGTERM also counts as success.
     scenario.at(5_000).killed("queue", SIGTERM).exec("queue").exit("hourly", 0).tick();
-    scenario.at(12_000).exec("hourly").at(15_000).exit("hourly", 0).matches("work-ends");
+    scenario.at(12_000).exec("hourly").at(15_000).exit("hourly", 0).assert_golden("work-ends");
 }
 
 #[test]
@@ -46,7 +46,7 @@ fn death_by_term_counts_as_success_only_for_a_service() {
         scenario.killed(name, SIGTERM);
     }
 
-    scenario.matches("ended-by-term");
+    scenario.assert_golden("ended-by-term");
 }
 
 #[test]
@@ -60,7 +60,7 @@ fn a_slow_start_is_logged_once() {
     scenario.at(29_999).handle(Event::Tick).status().at(30_000).handle(Event::Tick).status();
     scenario.at(40_000).handle(Event::Tick).at(50_000).killed("limited", SIGTERM);
     scenario.at(60_010).handle(Event::Tick).exit_probe("db", 0).at(3_600_000).exit("migrate", 0);
-    scenario.matches("slow-start");
+    scenario.assert_golden("slow-start");
 }
 
 #[test]
@@ -99,7 +99,7 @@ fn a_job_that_is_done_runs_again_when_it_is_asked_for() {
         .killed("web", SIGTERM)
         .handle(request(2, Operation::Start))
         .exec("base");
-    scenario.exit("base", 0).matches("job-again");
+    scenario.exit("base", 0).assert_golden("job-again");
 }
 
 #[test]
@@ -113,7 +113,7 @@ fn a_job_with_a_schedule_starts_only_on_request() {
     scenario.at(3_000).handle(request(1, Operation::Start)).exec("backup").exit("backup", 0);
     scenario.at(4_000).handle(request(2, Operation::Start)).exec("undone").exit("undone", 0);
     scenario.at(5_000).handle(request(2, Operation::Start)).exit_stop("undone", 0).exec("undone").exit("undone", 0);
-    scenario.matches("job-with-a-schedule");
+    scenario.assert_golden("job-with-a-schedule");
 }
 
 #[test]

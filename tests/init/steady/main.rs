@@ -110,8 +110,8 @@ fn orphans_and_signals() {
 
     measured(&node, &format!("{orphans} orphans, the first time"), || storm(1));
     let usage = measured(&node, &format!("{orphans} orphans"), || storm(2));
-    assert_eq!(usage.allocations, 0, "allocations and bytes for {orphans} orphans");
-    assert_eq!(usage.bytes_kept, 0, "allocations and bytes for {orphans} orphans");
+    assert_eq!(usage.allocations, 0, "allocations for {orphans} orphans");
+    assert_eq!(usage.bytes_kept, 0, "bytes kept for {orphans} orphans");
     assert!(usage.rss_growth_kb <= 0, "RSS grew by {} kB", usage.rss_growth_kb);
 
     node.signal(libc::SIGWINCH);
@@ -121,12 +121,12 @@ fn orphans_and_signals() {
             node.signal(libc::SIGURG);
         }
     });
-    assert_eq!(usage.allocations, 0, "allocations and bytes for forwarded signals");
-    assert_eq!(usage.bytes_kept, 0, "allocations and bytes for forwarded signals");
+    assert_eq!(usage.allocations, 0, "allocations for forwarded signals");
+    assert_eq!(usage.bytes_kept, 0, "bytes kept for forwarded signals");
 
     let usage = measured(&node, "nothing for a while", || ());
-    assert_eq!(usage.allocations, 0, "allocations and bytes for nothing");
-    assert_eq!(usage.bytes_kept, 0, "allocations and bytes for nothing");
+    assert_eq!(usage.allocations, 0, "allocations while idle");
+    assert_eq!(usage.bytes_kept, 0, "bytes kept while idle");
 }
 
 /// PID 1 restarts a unit many times: the second round must leave nothing allocated.

@@ -477,7 +477,7 @@ fn a_foreign_process_gets_no_signal() {
     drop(child.kill());
     drop(child.wait());
 
-    assert!(alive, "the process was ended by the question");
+    assert!(alive, "initctl has killed the process with a signal");
     let error = |text: &str| (111, String::new(), format!("initctl: error: unable to ask process {pid} for {text}\n"));
     assert_eq!(start, error("its status: it does not wait for USR1, so it is not clusteros-init; nothing was asked"));
     assert_eq!(shutdown, error("a shutdown: it is not clusteros-init, or does not answer; nothing was changed"));
@@ -529,7 +529,7 @@ fn status_sends_no_usr1_to_a_process_that_does_not_wait_for_it() {
     drop(child.kill());
     drop(child.wait());
 
-    assert!(alive, "the process was ended by the question");
+    assert!(alive, "initctl has killed the process with a signal");
     // Exit code 111, for health checks: the current state is unknown.
     assert_eq!(code, 111, "{out}");
     assert!(out.contains("1 of 1 units up"), "{out}");
@@ -659,7 +659,9 @@ fn check_warns_of_jobs_and_probes_that_would_not_do_what_they_say() {
     ] {
         fs::write(root.path("units.toml"), &table).expect("the table");
         let (code, _, err) = run(&["check", root.path("units.toml").to_str().expect("UTF-8")]);
-        assert_eq!((code, err.lines().count()), (0, usize::from(!expected.is_empty())), "{table}\n{err}");
+        let warning_count = if expected.is_empty() { 0 } else { 1 };
+        assert_eq!(code, 0, "{table}\n{err}");
+        assert_eq!(err.lines().count(), warning_count, "{table}\n{err}");
         assert!(err.contains(expected), "{table}\n{err}");
     }
 }

@@ -31,7 +31,8 @@ fn well_formed(text: &str) -> Result<usize, String> {
             continue;
         }
 
-        let (inside, is_self_closing) = inside.strip_suffix('/').map_or((inside, false), |inside| (inside, true));
+        let is_self_closing = inside.ends_with('/');
+        let inside = inside.strip_suffix('/').unwrap_or(inside);
         let (name, attributes) = inside.split_once(' ').unwrap_or((inside, ""));
         check_attributes(attributes).map_err(|wrong| format!("<{name} {attributes}>: {wrong}"))?;
         if open.is_empty() && elements > 0 {
@@ -153,7 +154,9 @@ fn no_text_of_a_unit_is_markup() {
         dir.put(&text.replace(original, evil));
         for arguments in [&["graph", "--svg"][..], &["boot-chart"]] {
             let (code, svg, err) = run(&[arguments, &["--root", dir.root()]].concat());
-            assert_eq!((code, well_formed(&svg).err(), err.as_str()), (0, None, ""), "{original}");
+            assert_eq!(code, 0, "{original}");
+            assert_eq!(well_formed(&svg).err(), None, "{original}");
+            assert_eq!(err, "", "{original}");
             assert!(!svg.contains("<script"), "{original}: {svg}");
         }
         for arguments in [&["graph"][..], &["boot-chart", "--text"], &["status"], &["status", "wg0"]] {

@@ -131,11 +131,17 @@ fn code_length(text: &str) -> Option<usize> {
     }
     if "[{".contains(first) {
         let mut depth = 0;
-        let closes = |letter: char| {
-            depth += i32::from("[{".contains(letter)) - i32::from("]}".contains(letter));
-            depth == 0
-        };
-        return text.find(closes).map(|end| end + 1);
+        for (at, letter) in text.char_indices() {
+            match letter {
+                '[' | '{' => depth += 1,
+                ']' | '}' => depth -= 1,
+                _ => {}
+            }
+            if depth == 0 {
+                return Some(at + 1);
+            }
+        }
+        return None;
     }
     let word = text.split(' ').next()?;
     let word = if word.ends_with("...") { word } else { word.trim_end_matches(['.', ',', ';', ':', ')']) };
@@ -341,15 +347,16 @@ fn man_page(path: &str, arguments: &[&str]) -> String {
                 rows.push((name, meaning));
             }
             page += &table(if title == "EXIT STATUS" { "status" } else { "name" }, &rows, code);
-            page += &match lines.next() {
-                None => break,
-                Some(".nf") => {
+
+            let Some(line) = lines.next() else { break };
+            page += &match line {
+                ".nf" => {
                     let example = lines.by_ref().take_while(|line| *line != ".fi");
                     let example: String = example.map(|line| format!("{}\n", unescaped(line, "").trim())).collect();
                     format!("\n```text\n{example}```\n")
                 }
-                Some(line) if title == "SYNOPSIS" => format!("\n```text\n{}\n```\n", unescaped(line, "")),
-                Some(line) => format!("\n{}\n", markdown(&unescaped(line, "`"))),
+                _ if title == "SYNOPSIS" => format!("\n```text\n{}\n```\n", unescaped(line, "")),
+                _ => format!("\n{}\n", markdown(&unescaped(line, "`"))),
             };
         }
     }
