@@ -8,14 +8,17 @@ set -uo pipefail
 watch_restic
 serve_sftp
 
-# `shoot SIZE NAME...` adds a photo of random bytes for each NAME.
-shoot() {
+# `add_photos SIZE NAME...` adds a photo of random bytes for each NAME.
+add_photos() {
     local name
     mkdir -p "$photos"
     for name in "${@:2}"; do head -c "$1" /dev/urandom >"$photos/$name.jpg"; done
 }
-# `has_photos DIRECTORY COUNT`
-has_photos() { [ "$(find "$1" -name '*.jpg' | wc -l)" = "$2" ] || because "$1 has: $(find "$1" -name '*.jpg' -printf '%f ')"; }
+# `has_photos DIRECTORY COUNT` checks that exactly COUNT photos are below DIRECTORY.
+has_photos() {
+    [ "$(find "$1" -name '*.jpg' | wc -l)" = "$2" ] || because "$1 has: $(find "$1" -name '*.jpg' -printf '%f ')"
+}
+
 # `without CAPABILITIES ARGUMENT...` runs node-agent without these capabilities.
 without() { setpriv --bounding-set="$1" node-agent --root "$root" "${@:2}" </dev/null; }
 # Prints the id after the last `--at` in the advice on its input.
@@ -27,12 +30,12 @@ xattrs() { python3 -c 'import os, sys; print(*os.listxattr(sys.argv[1]))' "$1"; 
 failing_disk() {
     local day id
     configure || return
-    shoot 20k old || return
+    add_photos 20k old || return
     clock '9 days ago' || return
     succeeds || return
     touch "$photos/unreadable" && chmod 0 "$photos/unreadable"
     for day in 8 7; do
-        shoot 20k "wedding-$day" && clock "$day days ago"
+        add_photos 20k "wedding-$day" && clock "$day days ago"
         refuses 'default/photos is not saved' without -dac_override,-dac_read_search backup now || return
     done
 
@@ -54,14 +57,16 @@ failing_disk() {
 moved_and_repaired_history() {
     local former=$to/n1 to=$to
     configure || return
-    shoot 400k first || return
+    add_photos 400k first || return
     clock '9 days ago' || return
     succeeds || return
-    shoot 20k wedding || return
+    add_photos 20k wedding || return
     clock '8 days ago' || return
     succeeds || return
 
-    mkdir server/new && cp -r server/n2 server/new/n1 && to+=/new
+    mkdir server/new &&
+        cp -r server/n2 server/new/n1 &&
+        to+=/new
     RESTIC_FROM_PASSWORD=$password plain copy --from-repo "$former" || return
     find server/new/n1/data -type f -size +300k -delete
     plain repair index || return
@@ -77,7 +82,7 @@ moved_and_repaired_history() {
 flipped_bit() {
     local lost kept
     configure 'roles: {k3s: true}' || return
-    shoot 100k {1..8} || return
+    add_photos 100k {1..8} || return
     succeeds || return
     flip_a_bit || return
 
@@ -87,6 +92,7 @@ flipped_bit() {
 
     ! restored new || return
     kept=$(echo "$storage"/.set-aside/*.incomplete)
+    # The photo that the first computer has, and that the incomplete restore lacks.
     lost=$(comm -23 <(ls "computers/first${photos#"$root"}") <(ls "$kept"))
     says "cannot bring $lost (" findings || return
     says "the other files are in $kept" findings || return
@@ -100,10 +106,34 @@ flipped_bit() {
 
 repaired_volume() {
     configure || return
-    shoot 400k cut || return
+    add_photos 400k cut || return
     succeeds || return
-    shoot 20k sound || return
+    add_photos 20k sound || return
     succeeds || return
+
+    cut_volume_waits_for_the_owner
+}
+
+copy_to_n2() { node=n2 RESTIC_FROM_PASSWORD=$password plain copy --from-repo "$to/n1"; }
+
+# After a copy and a repair, the backup is listed as partial.
+copied_and_repaired_volume() {
+    configure || return
+    add_photos 400k cut || return
+    succeeds || return
+    # A single copy could put both photos into one pack.
+    copy_to_n2 || return
+    add_photos 20k sound || return
+    succeeds || return
+    copy_to_n2 || return
+    rm -r server/n1 || return
+    mv server/n2 server/n1 || return
+
+    cut_volume_waits_for_the_owner
+}
+
+# Loses the pack of the large photo, repairs the repository, and restores the node.
+cut_volume_waits_for_the_owner() {
     find server/n1/data -type f -size +300k -delete
     plain repair index || return
     plain repair snapshots --forget || return
@@ -120,9 +150,9 @@ repaired_volume() {
 
 many_missing_files() {
     configure || return
-    shoot 1k sound || return
+    add_photos 1k sound || return
     succeeds || return
-    shoot 40k {1..12} || return
+    add_photos 40k {1..12} || return
     succeeds || return
     find server/n1/data -type f -size +300k -delete
 
@@ -191,14 +221,15 @@ lost_index() {
 broken_connections() {
     local to=$sftp
     configure || return
-    shoot 1M {1..80} || return
+    add_photos 1M {1..80} || return
     succeeds || return
     computer new || return
     replace_node || return
     agent restore n1 || return
 
     # Each line of `breaks` has the command of restic, the number of connections, their bytes, and the exit status.
-    : >starts && printf 'restore %s\n' '1 24000000 0' '99 24000000' >breaks
+    : >starts &&
+        printf 'restore %s\n' '1 24000000 0' '99 24000000' >breaks
     starts || return
     diff -r "$photos" "computers/first${photos#"$root"}" || return
     [ "$(grep -cx restore starts)" -gt 3 ] || because "restic was started for: $(xargs <starts)"
@@ -208,7 +239,7 @@ broken_connections() {
 download_that_goes_on() {
     local to=$sftp db=$storage/pvc-2_default_db said fetched
     configure || return
-    shoot 1M {1..40} || return
+    add_photos 1M {1..40} || return
     put "$db" row || return
     succeeds || return
     rm "$photos"/* || return
@@ -235,7 +266,7 @@ sparse_file_and_a_break() {
     local to=$sftp sum
     computer small 90m || return
     configure || return
-    shoot 24M image || return
+    add_photos 24M image || return
     truncate -s 200M "$photos/image.jpg" || return
     succeeds || return
     sum=$(md5sum <"$photos/image.jpg")
@@ -275,9 +306,9 @@ full_node() {
     computer small 20m || return
     new_disk "$root/run" || return
     configure || return
-    shoot 20k old || return
+    add_photos 20k old || return
     succeeds || return
-    shoot 20k new || return
+    add_photos 20k new || return
     ! cat /dev/urandom >"$root/filler" || return
 
     says 'saved default/photos' agent backup now || return
@@ -325,7 +356,8 @@ failing_retention() {
     succeeds || return
 
     # Dates the first failure back by two days.
-    jq '.forget_failure.first -= 2 * 86400' "$state" >earlier && cp earlier "$state"
+    jq '.forget_failure.first -= 2 * 86400' "$state" >earlier &&
+        cp earlier "$state"
     agent backup now || return
     says 'old backups are not removed since' findings || return
 
@@ -349,7 +381,7 @@ namesake() {
     compgen -G 'server/n1/locks/*' || because 'the lock of the namesake is removed'
 }
 
-scenes failing_disk moved_and_repaired_history flipped_bit repaired_volume many_missing_files damaged_settings \
-    empty_snapshot_files lost_index broken_connections download_that_goes_on sparse_file_and_a_break refused_attribute \
-    attributes_of_a_disk full_node damaged_lock failing_retention namesake
+scenes failing_disk moved_and_repaired_history flipped_bit repaired_volume copied_and_repaired_volume \
+    many_missing_files damaged_settings empty_snapshot_files lost_index broken_connections download_that_goes_on \
+    sparse_file_and_a_break refused_attribute attributes_of_a_disk full_node damaged_lock failing_retention namesake
 summary

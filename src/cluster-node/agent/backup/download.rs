@@ -18,7 +18,7 @@ use base::bail;
 use base::logging::reason;
 use base::render::size;
 use node::files;
-use upkeep::backup::copy::{Kind, Snapshot};
+use upkeep::backup::copy::Snapshot;
 use upkeep::backup::state::REPAIR;
 use upkeep::backup::volume;
 
@@ -105,15 +105,8 @@ fn remove_sparse_files(directory: &Path) {
 
 /// Whether the `fetched` files are shorter than `snapshot` says, because `restic repair` has truncated them.
 pub(super) fn is_cut(snapshot: &Snapshot, fetched: &Path) -> bool {
-    let actual = with_actual_kind(snapshot, fetched);
-    actual.kind != snapshot.kind
-}
-
-/// `snapshot` with the kind that its `fetched` files show. `restic repair` cuts damaged files short, and keeps the tags.
-pub(super) fn with_actual_kind(snapshot: &Snapshot, fetched: &Path) -> Snapshot {
     let stage = fetched.parent().unwrap_or(fetched);
-    let is_cut = Tree::of(stage).contents.bytes < snapshot.bytes;
-    Snapshot { kind: if is_cut { Kind::Partial } else { snapshot.kind }, ..snapshot.clone() }
+    Tree::of(stage).contents.bytes < snapshot.bytes
 }
 
 /// Whether less than a tenth of the disk at `place` is free. kubelet evicts pods below a twentieth.

@@ -31,8 +31,8 @@ pub(crate) struct Request<'a> {
 
 /// The result of replacing a source with its backup.
 struct Replaced {
-    /// The snapshot, with the kind that its fetched files show.
-    snapshot: Snapshot,
+    /// Whether `restic repair` has cut files of the backup short.
+    is_cut: bool,
     /// Where the former files are.
     aside: Option<PathBuf>,
     /// Which attributes its disk has refused.
@@ -77,14 +77,16 @@ pub(crate) fn volume(paths: &Paths, config: &Config, settings: Settings, request
     require_unused(&target)?;
 
     let restic = Restic::new(paths, &repository.settings, Some(&lock))?;
-    let listed_kind = snapshot.kind;
-    let Replaced { snapshot, aside, refusal } = match fetch_and_replace(&restic, &lock, snapshot, &target) {
+    let Replaced { is_cut, aside, refusal } = match fetch_and_replace(&restic, &lock, snapshot, &target) {
         Ok(replaced) => replaced,
         Err(cause) => {
             notes.insert(0, cause.to_string());
             return Err(notes.join("; ").into());
         }
     };
+    // A repair keeps the tags, so the listed kind may still be `complete`.
+    let kind = if is_cut { Kind::Partial } else { snapshot.kind };
+    let snapshot = Snapshot { kind, ..snapshot.clone() };
 
     let whole_restore = node_restore::unfinished(paths);
     let is_in_its_place = present.is_some() || whole_restore.is_some();
@@ -96,7 +98,7 @@ pub(crate) fn volume(paths: &Paths, config: &Config, settings: Settings, request
     let mut report = vec![headline(request.source, &snapshot, &writer.node_id, &target)];
     report.extend(aside.map(|it| format!("the former files are in {}; remove them when all is well", it.display())));
     report.extend(advice(&snapshot, &target, is_in_its_place));
-    if snapshot.kind != listed_kind {
+    if is_cut {
         report.push(
             "warning: 'restic repair' has cut files of it short; compare their sizes with the former ones".to_owned(),
         );
@@ -185,11 +187,11 @@ fn fetch_and_replace(restic: &Restic, lock: &Lock, snapshot: &Snapshot, target: 
     let refusal = download::fetch(restic, lock, snapshot, &fetched)
         .map_err(|failure| explained(failure, snapshot, &fetched, target))?;
 
-    let snapshot = download::with_actual_kind(snapshot, &fetched);
+    let is_cut = download::is_cut(snapshot, &fetched);
     require_unused(target)?;
     let aside =
         placement::replace(&fetched, target).map_err(|error| format!("{}: {}", target.display(), reason(&error)))?;
-    Ok(Replaced { snapshot, aside, refusal })
+    Ok(Replaced { is_cut, aside, refusal })
 }
 
 fn explained(failure: Failure, snapshot: &Snapshot, fetched: &Path, target: &Path) -> String {
