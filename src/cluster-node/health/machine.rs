@@ -45,9 +45,9 @@ pub(crate) fn image(paths: &Paths, _: Option<&Config>) -> Vec<Finding> {
         && record.soak.version > version
         && let Some(rollback) = findings.iter_mut().find(|finding| finding.kind == Kind::Rollback)
     {
-        rollback.remedy = record.soak.remedy();
+        rollback.remedy = record.remedy(paths);
     }
-    findings.extend(record.and_then(|it| it.soak.finding(&version, it.obstacle.as_deref(), clock::unix_time())));
+    findings.extend(record.and_then(|it| it.finding(paths, &version)));
     findings.extend(upgrade_state::harm(paths).and_then(|harm| harm.finding()));
     findings
 }

@@ -65,7 +65,9 @@ impl World {
             all.extend(self.condition(at).finding());
         }
         all.extend(system.binary.problem.clone());
-        all.extend(disk.soak.as_ref().and_then(|soak| soak.finding(&system.version, None, UnixTime::from_secs(now))));
+        if let Some(soak) = &disk.soak {
+            all.extend(soak.finding(NAMES[at], &system.version, None, UnixTime::from_secs(now)));
+        }
         all.extend(disk.harm.as_ref().and_then(Harm::finding));
         all.extend(self.clocks(at).finding());
         if let Some(agent) = &machine.agent

@@ -65,6 +65,6 @@ fn soak_line(host: &Host, ledger: &Ledger) -> Option<String> {
 fn late_rollback(paths: &Paths) -> Option<String> {
     let record = soak_state::FILE.intact(paths)?;
     let (version, _) = running_image(paths)?;
-    let finding = record.soak.finding(&version, None, clock::unix_time())?;
+    let finding = record.finding(paths, &version)?;
     finding.is_event.then(|| finding.to_string())
 }

@@ -8,9 +8,12 @@ use serde::{Deserialize, Serialize};
 use super::appliance_status;
 use super::image::RunningImage;
 use crate::files::json::JsonFile;
+use crate::state::local_node;
 use crate::{Host, Paths, clock};
 use config::upgrade::DEFAULT_SOAK;
-use upkeep::upgrade::soak::{Soak, Standing};
+use findings::Finding;
+use upkeep::upgrade::Version;
+use upkeep::upgrade::soak::{Soak, Stage, Standing};
 
 /// The file. The previous image reads it too, after a rollback.
 pub const FILE: JsonFile<Record> =
@@ -38,6 +41,19 @@ impl Record {
         Record { soak, installer, node_yaml: None, settings: None, obstacle: None }
     }
 
+    /// The finding about a failed soak, while this machine runs the image `running`.
+    pub fn finding(&self, paths: &Paths, running: &Version) -> Option<Finding> {
+        if !matches!(self.soak.stage, Stage::Failed { .. }) {
+            return None;
+        }
+        self.soak.finding(&name_for_advice(paths), running, self.obstacle.as_deref(), clock::unix_time())
+    }
+
+    /// What follows from this machine's rollback.
+    pub fn remedy(&self, paths: &Paths) -> String {
+        self.soak.remedy(&name_for_advice(paths))
+    }
+
     /// Stores it, and returns whether that has worked.
     pub fn store(&self, paths: &Paths) -> bool {
         let path = FILE.path(paths);
@@ -63,4 +79,12 @@ pub fn standing(host: &Host) -> Option<Standing> {
         return None;
     }
     soak.standing(&RunningImage::read(paths)?.version, length(host), clock::unix_time())
+}
+
+/// This node's name, or a placeholder if its configuration is invalid.
+fn name_for_advice(paths: &Paths) -> String {
+    match Host::new(paths).config().map(local_node::name) {
+        Ok(Ok(name)) => name,
+        _ => "NAME".to_owned(),
+    }
 }

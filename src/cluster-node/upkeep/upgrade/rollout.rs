@@ -665,14 +665,15 @@ impl Plan {
         ledger: &Ledger,
         is_only: bool,
     ) -> Option<String> {
+        if let Some(blocked) = self.needed(files).find(|file| ledger.bars(&file.version)) {
+            return Some(format!("a machine has left {}; publish a corrected release", blocked.version));
+        }
+
         let version = &self.untried(members, files)?.version;
         let first = &self.order.first()?.name;
         let other = ledger.open_attempt().filter(|attempt| attempt.version == *version && attempt.node != *first);
 
         match other {
-            _ if ledger.bars(version) => {
-                Some(format!("no machine has soaked {version}, and one has left it; publish a corrected release"))
-            }
             Some(Attempt { node, .. }) => {
                 Some(format!("no machine has soaked {version}, and it has not passed on {node}; wait for that result"))
             }
@@ -687,8 +688,12 @@ impl Plan {
 
     /// A file of the plan that none of the `members` has soaked.
     fn untried<'a>(&self, members: &[(String, MemberState)], files: &'a [Claim]) -> Option<&'a Claim> {
-        let mut needed = self.order.iter().filter_map(|target| files.get(target.file));
-        needed.find(|file| !members.iter().any(|(_, state)| state.has_soaked(file)))
+        self.needed(files).find(|file| !members.iter().any(|(_, state)| state.has_soaked(file)))
+    }
+
+    /// Those of the `files` that the plan installs.
+    fn needed<'a>(&self, files: &'a [Claim]) -> impl Iterator<Item = &'a Claim> {
+        self.order.iter().filter_map(|target| files.get(target.file))
     }
 }
 
@@ -863,6 +868,19 @@ mod tests {
         assert!(is_untried(Report { problem: Some("no disk".to_owned()), ..node("2") }));
         assert!(is_untried(Report { fitness: super::Fitness::Ailing, ..node("2") }));
         assert!(!is_untried(node("2")));
+    }
+
+    #[test]
+    fn a_blocked_release_gets_a_warning_although_another_machine_runs_it() {
+        let all = members(&[("a", node("1")), ("b", node("2"))]);
+        let plan = Plan::insisting("a", &all, &two(), true, &[]).unwrap().0;
+        let [Claim { version, .. }] = two();
+        let mut ledger = Ledger::default();
+        ledger.bar(version);
+
+        let warning = plan.doubt(&all, &two(), &ledger, false);
+
+        assert_eq!(warning.as_deref(), Some("a machine has left 2; publish a corrected release"));
     }
 
     #[test]

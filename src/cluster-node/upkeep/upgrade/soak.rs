@@ -16,9 +16,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::checks::{Check, Results};
-use crate::upgrade::INSTALL_NOW;
 use crate::upgrade::trial::DEFAULT_TRIAL_TIMEOUT;
-use crate::upgrade::{Version, legacy_blame};
+use crate::upgrade::{Version, install_only, legacy_blame};
 use base::UnixTime;
 use findings::{Finding, Kind};
 
@@ -216,8 +215,8 @@ impl Soak {
         }
     }
 
-    /// Tells the owner of a fault after the trial. `obstacle` is why the machine does not go back.
-    pub fn finding(&self, running: &Version, obstacle: Option<&str>, now: UnixTime) -> Option<Finding> {
+    /// Tells the owner of a fault after the trial. `obstacle` is why the machine `node` does not go back.
+    pub fn finding(&self, node: &str, running: &Version, obstacle: Option<&str>, now: UnixTime) -> Option<Finding> {
         let Stage::Failed { at, late_fault: Some(fault), .. } = &self.stage else { return None };
         let version = &self.version;
 
@@ -232,15 +231,15 @@ impl Soak {
 
         let text = format!("rolled back from {version} to {running} during its soak: {fault}");
         let key = format!("{version} {}", at.secs());
-        Some(Finding::event(Kind::Rollback, key, text, self.remedy()))
+        Some(Finding::event(Kind::Rollback, key, text, self.remedy(node)))
     }
 
-    /// What follows from the rollback.
-    pub fn remedy(&self) -> String {
+    /// What follows from the rollback of the machine `node`.
+    pub fn remedy(&self, node: &str) -> String {
         if self.is_excused() {
             "the cause may be another, so this machine tries once more after a day".to_owned()
         } else {
-            format!("the release is blocked: publish a corrected one, or insist with '{INSTALL_NOW}'")
+            format!("the release is blocked: publish a corrected one, or insist with '{}'", install_only(node))
         }
     }
 }
@@ -318,13 +317,13 @@ mod tests {
             assert!(matches!(standing(&soak, RETRY_DELAY - SECOND), Some(Standing::Suspended(_))));
             assert!(matches!(standing(&soak, RETRY_DELAY), Some(Standing::Retry(_))));
             assert!(!soak.bars(), "{soak:?}");
-            assert!(soak.remedy().contains("once more"), "{}", soak.remedy());
+            assert!(soak.remedy("pc1").contains("once more"), "{}", soak.remedy("pc1"));
 
             let mut soak = installed(Some(&soak));
             fail(&mut soak);
             assert_eq!(standing(&soak, RETRY_DELAY), None);
             assert!(soak.bars(), "{soak:?}");
-            assert!(soak.remedy().contains("--now"), "{}", soak.remedy());
+            assert!(soak.remedy("pc1").contains("--now --only pc1"), "{}", soak.remedy("pc1"));
         }
     }
 

@@ -194,7 +194,7 @@ fn has_stopped_mesh(paths: &Paths, expected: &BTreeSet<Check>) -> bool {
 /// Leaves the failed image as soon as that is safe.
 fn go_back(paths: &Paths, mut record: Record) {
     let version = record.soak.version.clone();
-    if let Some(finding) = record.soak.finding(&version, record.obstacle.as_deref(), clock::unix_time()) {
+    if let Some(finding) = record.finding(paths, &version) {
         warn!("{finding}");
     }
     // The release gets another try only if the record that says so is stored. Otherwise it is blocked.

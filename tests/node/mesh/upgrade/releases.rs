@@ -95,7 +95,15 @@ fn a_barred_release_stays_in_the_status_with_a_command_that_installs_it() {
 
     // The signature is in a file beside the release.
     let _command = first.spawn(&format!("exec {command}"));
-    machines.iter().for_each(|machine| machine.await_settled_on("2"));
+    first.await_settled_on("2");
+    assert_eq!(machines[1].boots(), ["1"]);
+
+    let next_command = "node-agent upgrade --channel --now --only n2";
+    eventually("the advice for the other machine", || read_channel(first).1.contains(next_command));
+    let (code, _, warning) = first.shell(next_command);
+    assert_eq!(code, Some(0), "{warning}");
+    assert!(warning.contains("a machine has left 2"), "{warning}");
+    machines[1].await_settled_on("2");
     assert_eq!(machines.each_ref().map(Machine::boots), [["1", "2"]; 2]);
 }
 

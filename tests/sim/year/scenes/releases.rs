@@ -91,6 +91,10 @@ fn one_outage_of_a_nas_delays_a_good_release_and_after_two_it_needs_the_owners_c
         if outages == 2 {
             assert_eq!(world.versions(), [0; 3]);
             world.type_command(&world.all().find_map(|at| world.advised_command(at)).expect("a command"));
+            world.pass(HOUR);
+            assert_eq!(world.versions().iter().filter(|version| **version == 1).count(), 1);
+
+            world.type_command(INSTALL_NOW);
         }
         assert_eq!(world.versions(), [1; 3]);
     }

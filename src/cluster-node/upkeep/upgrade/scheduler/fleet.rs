@@ -114,7 +114,12 @@ impl Fleet {
 
     /// Whether a machine lacks `release`.
     pub fn lacks(&self, release: &Release) -> bool {
-        self.0.values().any(|machine| !machine.has(release))
+        self.lacking(release).next().is_some()
+    }
+
+    /// The names of the machines that lack `release`.
+    pub fn lacking(&self, release: &Release) -> impl Iterator<Item = &str> {
+        self.0.iter().filter(|(_, machine)| !machine.has(release)).map(|(name, _)| name.as_str())
     }
 
     /// Whether a machine has `release`, and no result is awaited.
@@ -136,8 +141,8 @@ impl Fleet {
 
     /// Like [`Fleet::rollout`], but only by the machines' versions, without the ledger.
     pub fn progress(&self, release: &Release) -> Rollout<'_> {
-        let lacking = self.0.iter().filter(|(_, machine)| !machine.has(release)).map(|(name, _)| name.as_str());
-        if self.lacks(release) { Rollout::Waiting(lacking.collect()) } else { Rollout::Done(self.0.len()) }
+        let lacking = Vec::from_iter(self.lacking(release));
+        if lacking.is_empty() { Rollout::Done(self.0.len()) } else { Rollout::Waiting(lacking) }
     }
 
     /// Records which machines lag at the time `now`, which is trusted.

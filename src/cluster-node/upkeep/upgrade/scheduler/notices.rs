@@ -127,13 +127,23 @@ impl Scheduler {
             }
             (Rollout::Barred, Some(attempt)) if self.fleet.version_of(&attempt.node).is_none() => {
                 let text = format!("the upgrade to {name} has stopped: {} was removed while it tried it", attempt.node);
-                event("stopped", text, &format!("publish a later release, or insist with '{INSTALL_NOW}'"))
+                let command = self.command_to_insist(release, ledger);
+                event("stopped", text, &format!("publish a later release, or insist with '{command}'"))
             }
             (Rollout::Waiting(_), None) if !self.has_window(settings) => {
                 let remedy = format!("set upgrade.window, or type '{INSTALL_NOW}'");
                 event("available", format!("{name} is available"), &remedy)
             }
             _ => None,
+        }
+    }
+
+    /// The command that installs a blocked release on one machine: if possible, on the one that has tried it before.
+    fn command_to_insist(&self, release: &Release, ledger: &Ledger) -> String {
+        let lacking = Vec::from_iter(self.fleet.lacking(release));
+        match ledger.attempt() {
+            Some(attempt) if lacking.contains(&attempt.node.as_str()) => install_only(&attempt.node),
+            _ => install_only(lacking.first().unwrap_or(&"NAME")),
         }
     }
 
@@ -180,18 +190,28 @@ impl Scheduler {
         } else if let Some(failure) = &self.failure {
             format!("{} (as of {})", failure.cause, utc(failure.last))
         } else if let Some((release, rollout)) = self.rollout(ledger) {
-            self.describe(now, release, &rollout, settings)
+            self.describe(now, release, &rollout, settings, ledger)
         } else {
             "not read yet".to_owned()
         };
         format!("{}: {state}", settings.channel)
     }
 
-    fn describe(&self, now: UnixTime, release: &Release, rollout: &Rollout<'_>, settings: &Settings) -> String {
+    fn describe(
+        &self,
+        now: UnixTime,
+        release: &Release,
+        rollout: &Rollout<'_>,
+        settings: &Settings,
+        ledger: &Ledger,
+    ) -> String {
         let name = release.name();
         match rollout {
             Rollout::Done(_) => "nothing to install".to_owned(),
-            Rollout::Barred => format!("{name} is blocked, because a machine has left it; to insist: {INSTALL_NOW}"),
+            Rollout::Barred => {
+                let command = self.command_to_insist(release, ledger);
+                format!("{name} is blocked, because a machine has left it; to insist: {command}")
+            }
             Rollout::Trying(Attempt { node, version, .. }) if release.follows(version) => {
                 format!("{name} waits for the result of {version} on {node}")
             }
