@@ -65,7 +65,10 @@ pub fn condition(paths: &Paths, config: &Config, recent: bool) -> Option<Conditi
         let api = Api::of_kubelet(paths, config).ok()??;
         let answer = ask(paths, role, &api)?;
         let startup = if answer.ready == Some(true) { None } else { Startup::read(paths) };
-        Condition { starting: startup.and_then(Startup::pending_step), ..answer }
+        match startup {
+            Some(startup) => startup.later_condition(answer, &supervisor::last_log_lines("k3s")),
+            None => answer,
+        }
     };
 
     let drained = files::read(&paths.k3s_drained()).ok().flatten().map(|text| text.trim().to_owned());

@@ -20,6 +20,8 @@ const MAX_LINE_CHARS: usize = 300;
 pub(super) struct Startup {
     /// What it waits for.
     step: String,
+    /// Whether k3s has reported readiness.
+    is_up: bool,
     elapsed: Duration,
     timeout: Duration,
 }
@@ -41,26 +43,39 @@ impl Startup {
             UnitState::Waiting | UnitState::Backoff => unit.why.as_deref().unwrap_or("waiting for k3s"),
             _ => return None,
         };
-        let timeout = if unit.state == UnitState::Up { READY_TIMEOUT } else { K3S_TIMEOUT };
-        Some(Startup { step: step.to_owned(), elapsed: now.since(UnixTime::from_millis(unit.since)), timeout })
+        let is_up = unit.state == UnitState::Up;
+        let timeout = if is_up { READY_TIMEOUT } else { K3S_TIMEOUT };
+        Some(Startup { step: step.to_owned(), is_up, elapsed: now.since(UnixTime::from_millis(unit.since)), timeout })
     }
 
-    /// What k3s waits for; `None` once its time is over.
-    pub fn pending_step(self) -> Option<String> {
-        (self.elapsed < self.timeout).then_some(self.step)
+    /// The state of a node that has joined before, and is not Ready by the `answer` of Kubernetes.
+    pub fn later_condition(self, answer: Condition, log: &[String]) -> Condition {
+        if self.elapsed < self.timeout {
+            return Condition { starting: Some(self.step), ..answer };
+        }
+        // A running k3s logs many errors that have nothing to do with the state of its node.
+        if self.is_up {
+            return answer;
+        }
+        Condition { why: answer.why.map(|why| with_last_error(why, log)), ..answer }
     }
 
     /// The state of a node on which kubelet has never had credentials. `log` has the last lines of the unit.
     pub fn first_condition(self, log: &[String]) -> Condition {
-        let Startup { mut step, elapsed, timeout } = self;
-        if let Some(line) = last_error(log) {
-            step = format!("{step}; its log says: {}", line.chars().take(MAX_LINE_CHARS).collect::<String>());
-        }
+        let Startup { step, elapsed, timeout, .. } = self;
+        let step = with_last_error(step, log);
 
         if elapsed < timeout {
             return Condition::first_start(step);
         }
         Condition::not_ready(format!("k3s has not come up in {}: {step}", format_secs(elapsed.as_secs())))
+    }
+}
+
+fn with_last_error(text: String, log: &[String]) -> String {
+    match last_error(log) {
+        Some(line) => format!("{text}; its log says: {}", line.chars().take(MAX_LINE_CHARS).collect::<String>()),
+        None => text,
     }
 }
 
@@ -79,13 +94,16 @@ mod tests {
 
     use super::{Condition, Startup, UnixTime};
 
-    fn first_condition(state: &str, seconds: u64, log: &[&str]) -> Option<Condition> {
+    fn startup(state: &str, seconds: u64) -> Option<Startup> {
         let unit = json!({
             "name": "k3s", "description": "", "since": 0, "restarts": 0, "state": state, "history": [],
             "status": "k3s agent at 10.42.0.7",
         });
-        let startup = Startup::of(&serde_json::from_value(unit).unwrap(), UnixTime::from_secs(seconds))?;
-        Some(startup.first_condition(&Vec::from_iter(log.iter().map(ToString::to_string))))
+        Startup::of(&serde_json::from_value(unit).unwrap(), UnixTime::from_secs(seconds))
+    }
+
+    fn first_condition(state: &str, seconds: u64, log: &[&str]) -> Option<Condition> {
+        Some(startup(state, seconds)?.first_condition(&Vec::from_iter(log.iter().map(ToString::to_string))))
     }
 
     #[test]
@@ -100,6 +118,17 @@ mod tests {
         let cause = "k3s has not come up in 8m: k3s agent at 10.42.0.7; its log says: level=error 401";
         assert!(late.text.ends_with(cause), "{late}");
         assert!(!late.is_waiting);
+    }
+
+    #[test]
+    fn a_later_start_that_takes_too_long_quotes_the_last_error() {
+        let answer = Condition::not_ready("kubelet is silent".to_owned());
+        let log = ["level=error 401".to_owned()];
+        let condition = |state, seconds| startup(state, seconds).unwrap().later_condition(answer.clone(), &log);
+
+        assert_eq!(condition("starting", 479).starting.unwrap(), "k3s agent at 10.42.0.7");
+        assert_eq!(condition("starting", 480).why.unwrap(), "kubelet is silent; its log says: level=error 401");
+        assert_eq!(condition("up", 480), answer);
     }
 
     #[test]
