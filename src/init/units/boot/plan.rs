@@ -302,7 +302,8 @@ mod tests {
         let lines = lines(&plan(&facts));
         assert_eq!(lines.iter().filter(|line| line.contains(": mount ")).count(), 4);
         assert!(lines.iter().all(|line| !line.starts_with("Must")), "{lines:?}");
-        assert!(lines.iter().all(|line| !line.contains("hostname") && !line.contains("/var/run")));
+        assert!(lines.iter().all(|line| !line.contains("hostname")), "{lines:?}");
+        assert!(lines.iter().all(|line| !line.contains("/var/run")), "{lines:?}");
     }
 
     #[test]

@@ -104,9 +104,10 @@ impl Shutdown {
         self.deadline = match step {
             Step::StopCommand => kill_after_deadline.unwrap_or(latest).min(latest),
             // If the command has used up the time of `--kill-after`, the orphans still get the usual grace.
-            Step::StopOrphans => {
-                kill_after_deadline.filter(|deadline| *deadline > now).unwrap_or(now + ORPHAN_GRACE).min(latest)
-            }
+            Step::StopOrphans => match kill_after_deadline {
+                Some(deadline) if deadline > now => deadline.min(latest),
+                _ => (now + ORPHAN_GRACE).min(latest),
+            },
             Step::KillCommand | Step::KillOrphans => now + KILL_TIMEOUT,
             Step::GiveUp => now,
         };

@@ -322,12 +322,16 @@ mod tests {
     #[test]
     fn job_control_differs_between_the_inits() {
         use super::Recipient::{Child, Group};
+        use libc::{SIGCONT, SIGSTOP, SIGTERM, SIGTSTP, SIGTTIN, SIGTTOU};
+        const DROPPED: i32 = 0;
+        let sent = [SIGTSTP, SIGTTIN, SIGTTOU, SIGCONT, SIGTERM];
         let passed =
-            |peer: CompatInit, to| [20, 21, 22, 18, 15].map(|number| peer.forwarded(number, to).map_or(0, |to| to.0));
-        assert_eq!(passed(CompatInit::Tini, Child), [20, 0, 0, 18, 15]);
-        assert_eq!(passed(CompatInit::Catatonit, Child), [0, 0, 0, 18, 15]);
-        assert_eq!(passed(CompatInit::DumbInit, Group), [19, 19, 19, 18, 15]);
-        assert_eq!(passed(CompatInit::DumbInit, Child), [20, 21, 22, 18, 15]);
+            |peer: CompatInit, to| sent.map(|number| peer.forwarded(number, to).map_or(DROPPED, |signal| signal.0));
+
+        assert_eq!(passed(CompatInit::Tini, Child), [SIGTSTP, DROPPED, DROPPED, SIGCONT, SIGTERM]);
+        assert_eq!(passed(CompatInit::Catatonit, Child), [DROPPED, DROPPED, DROPPED, SIGCONT, SIGTERM]);
+        assert_eq!(passed(CompatInit::DumbInit, Group), [SIGSTOP, SIGSTOP, SIGSTOP, SIGCONT, SIGTERM]);
+        assert_eq!(passed(CompatInit::DumbInit, Child), sent);
     }
 
     #[test]

@@ -228,7 +228,7 @@ impl Status {
             generation: node.table.generation,
             phase: if goal.is_none() { "running" } else { "stopping" }.to_owned(),
             goal: goal.map(|goal| goal.word().to_owned()),
-            started: at(node.started, now, wall),
+            started: unix_millis(node.started, now, wall),
             booted_ms: Some(millis(node.started.since(Time::ZERO))),
             written: wall,
             requests: node.requests.clone(),
@@ -361,18 +361,18 @@ impl UnitStatus {
             why: view.why.clone(),
             reason: view.reason,
             pid: view.pid.map(|pid| pid.0),
-            since: at(view.since, now, wall),
-            until: view.until.map(|until| at(until, now, wall)),
+            since: unix_millis(view.since, now, wall),
+            until: view.until.map(|until| unix_millis(until, now, wall)),
             schedule: view.schedule.map(str::to_owned),
             catch_up: (view.schedule.is_some() && view.catch_up).then_some(true),
             time_zone: view.schedule.and(view.time_zone).map(str::to_owned),
             gave_up: view.gave_up.then_some(true),
             blocked: view.blocked.then_some(true),
-            last_start: view.schedule.and(view.started).map(|started| at(started, now, wall)),
-            last_success: view.schedule.and(view.history.last_success).map(|ended| at(ended, now, wall)),
+            last_start: view.schedule.and(view.started).map(|started| unix_millis(started, now, wall)),
+            last_success: view.schedule.and(view.history.last_success).map(|ended| unix_millis(ended, now, wall)),
             next_start: None,
             restarts: view.restarts,
-            failed_starts: Some(view.history.failed_starts).filter(|count| *count > 0),
+            failed_starts: (view.history.failed_starts > 0).then_some(view.history.failed_starts),
             previous_exit: view.history.previous_exit,
             last_exit: view.last_exit,
             ready_ms: view.ready_after.map(millis),
@@ -424,7 +424,7 @@ impl UnitStatus {
 impl HistoryEntry {
     fn new(transition: &Transition, now: Time, wall: u64) -> HistoryEntry {
         HistoryEntry {
-            at: at(transition.at, now, wall),
+            at: unix_millis(transition.at, now, wall),
             state: transition.state,
             pid: transition.pid.map(|pid| pid.0),
             why: transition.why.as_deref().map(str::to_owned),
@@ -438,7 +438,7 @@ fn known_reason<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Reason>, D:
 }
 
 /// Converts `then` to Unix time in milliseconds, given that `now` is `wall`.
-fn at(then: Time, now: Time, wall: u64) -> u64 {
+fn unix_millis(then: Time, now: Time, wall: u64) -> u64 {
     // `then` may be before or after `now`. `since` saturates, so one of the two spans is zero.
     wall.saturating_add(millis(then.since(now))).saturating_sub(millis(now.since(then)))
 }

@@ -58,28 +58,29 @@ impl Times {
         let old_offset = offset(before);
         let new_offset = offset(later);
 
-        let local_times = self.clock().map(|second| start + second);
+        let local_times = self.times_of_day().map(|second| start + second);
         if old_offset == new_offset {
             return local_times.map(|local| local - old_offset).find(|time| *time > after);
         }
 
         // The offset changes around this day, so a local time occurs once, twice or not at all.
         let unix_times_of = |local: i64| {
-            let [first, second] = [old_offset, new_offset]
-                .map(|candidate| Some(local - candidate).filter(|time| offset(*time) == candidate));
+            let first = unix_time(local, old_offset, offset);
+            let second = unix_time(local, new_offset, offset);
             match (first, second) {
                 // This hour is skipped: the job runs right after it.
-                (None, None) if !self.follows_clock => [Some(change(before, later, offset)), None],
+                (None, None) if !self.follows_clock => [Some(time_of_change(before, later, offset)), None],
                 // This hour is repeated: the job runs only in the first one.
                 (Some(_), Some(_)) if !self.follows_clock => [first.min(second), None],
-                both => both.into(),
+                _ => [first, second],
             }
         };
-        local_times.flat_map(unix_times_of).flatten().filter(|time| *time > after).min()
+        let unix_times = local_times.flat_map(unix_times_of).flatten();
+        unix_times.filter(|time| *time > after).min()
     }
 
     /// The times of a day, as seconds after midnight.
-    fn clock(&self) -> impl Iterator<Item = i64> {
+    fn times_of_day(&self) -> impl Iterator<Item = i64> {
         let values_of = |set: u64, count: i64| (0..count).filter(move |value| set >> value & 1 == 1);
         let minutes = self.minutes;
         values_of(self.hours, 24)
@@ -87,8 +88,14 @@ impl Times {
     }
 }
 
+/// Converts a `local` time with `assumed_offset`; `None` if the zone has another offset at the resulting time.
+fn unix_time(local: i64, assumed_offset: i64, offset: Offset<'_>) -> Option<i64> {
+    let time = local - assumed_offset;
+    (offset(time) == assumed_offset).then_some(time)
+}
+
 /// The time between `before` and `later` at which the offset changes.
-fn change(mut before: i64, mut later: i64, offset: Offset<'_>) -> i64 {
+fn time_of_change(mut before: i64, mut later: i64, offset: Offset<'_>) -> i64 {
     let old = offset(before);
     while later - before > 1 {
         let middle = before + (later - before) / 2;

@@ -167,16 +167,23 @@ impl Field {
 
     /// Parses a number, or the name of a month or weekday.
     fn value(&self, word: &str) -> Result<u32, ParseError> {
-        let named = (self.min..).zip(self.names).find(|(_, name)| **name == word).map(|(value, _)| value);
-        let digits = word.bytes().all(|byte| byte.is_ascii_digit()).then(|| word.parse().ok()).flatten();
-        named.or(digits).filter(|value| (self.min..=self.max).contains(value)).ok_or_else(|| {
-            let names = match self.names {
-                [first, .., last] => format!(", or {first} to {last}"),
-                _ => String::new(),
-            };
-            let remedy = format!("write a number from {} to {}{names}", self.min, self.max);
-            (format!("{word:?} is not {}", self.name), remedy)
-        })
+        let value = if word.bytes().all(|byte| byte.is_ascii_digit()) {
+            word.parse::<u32>().ok()
+        } else {
+            (self.min..).zip(self.names).find(|(_, name)| **name == word).map(|(value, _)| value)
+        };
+        if let Some(value) = value
+            && (self.min..=self.max).contains(&value)
+        {
+            return Ok(value);
+        }
+
+        let names = match self.names {
+            [first, .., last] => format!(", or {first} to {last}"),
+            _ => String::new(),
+        };
+        let remedy = format!("write a number from {} to {}{names}", self.min, self.max);
+        Err((format!("{word:?} is not {}", self.name), remedy))
     }
 }
 

@@ -44,10 +44,17 @@ pub struct Job {
     pub handled: i64,
     /// The value of `handled` before the clock was corrected to an earlier time. It applies again when the clock is
     /// stepped past it: the clock may have been wrong only for the first minutes after boot.
-    before: i64,
-    /// Set while a scheduled run has not ended: the values that `handled` and `ended_runs` had before that run was due.
-    unfinished: Option<(i64, u32)>,
+    before_correction: i64,
+    /// Set while a scheduled run has not ended.
+    unfinished: Option<BeforeRun>,
     /// The number of its starts, without that of a run in progress.
+    ended_runs: u32,
+}
+
+/// The values that these fields of a [`Job`] had before a run was due.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct BeforeRun {
+    handled: i64,
     ended_runs: u32,
 }
 
@@ -59,38 +66,61 @@ pub struct Jobs {
 }
 
 impl Jobs {
-    /// Takes over the jobs of the current table. At the first call, `kept` is the result of [`Jobs::kept`] from when
-    /// the node last ran. Other jobs then start from up to a minute ago, so that a scheduled time is not lost if the
-    /// caller was restarted. `up_since` is the boot time of the node by the current clock. Without `catch-up` no
-    /// earlier time counts.
+    /// Replaces the jobs by `known`, those of the current table. A job keeps its progress if its schedule and its zone
+    /// are unchanged. `up_since` is the boot time of the node by the current clock: a job without `catch-up` makes up
+    /// for no earlier run.
+    ///
+    /// At the first call, a job with `catch-up` continues from its time in `kept`, which is what [`Jobs::kept`]
+    /// returned when the node last ran. Other jobs begin up to a minute ago, so that no run is lost if the caller was
+    /// restarted.
     pub fn follow(&mut self, known: Vec<JobSpec>, now: i64, up_since: i64, kept: &BTreeMap<String, i64>) {
         let mut former_jobs = std::mem::take(&mut self.jobs);
+        let boot_time = up_since.min(now);
+
         for JobSpec { name, schedule: text, zone, run, starts, catch_up, started, since } in known {
             let Ok(schedule) = Schedule::parse(&text) else { continue };
-            let ended_runs = starts.saturating_sub((run == Run::Running).into());
-
-            let (handled, before, unfinished) = match former_jobs.remove(&name) {
-                Some(job) if job.text == text && job.zone == zone => (job.handled, job.before, job.unfinished),
-                None if !self.has_followed => {
-                    let recent = up_since.max(now - MAX_DELAY_SECS).max(since).min(now);
-                    let kept = kept.get(&name).copied().filter(|_| catch_up);
-                    // The caller may have been restarted during a run.
-                    let unfinished = kept.filter(|_| run == Run::Running).map(|kept| (kept, ended_runs));
-                    let last_start = started.unwrap_or(0).min(now);
-                    (kept.unwrap_or(recent).max(last_start), 0, unfinished)
-                }
-                _ => (now, 0, None),
+            let ended_runs = if run == Run::Running { starts.saturating_sub(1) } else { starts };
+            let mut job = Job {
+                text,
+                zone,
+                schedule,
+                catch_up,
+                handled: now,
+                before_correction: 0,
+                unfinished: None,
+                ended_runs,
             };
 
-            let unfinished = unfinished.filter(|(_, earlier_runs)| match run {
-                Run::Idle => false,
-                Run::Requested | Run::Running | Run::CutOff => true,
-                // The shutdown may have come before the start.
-                Run::EndedBeforeShutdown => starts == *earlier_runs,
-            });
+            match former_jobs.remove(&name) {
+                Some(former) if former.text == job.text && former.zone == job.zone => {
+                    job.handled = former.handled;
+                    job.before_correction = former.before_correction;
+                    job.unfinished = former.unfinished;
+                }
+                None if !self.has_followed => {
+                    if catch_up && let Some(&stored) = kept.get(&name) {
+                        job.handled = stored;
+                        // The caller may have been restarted during a run.
+                        if run == Run::Running {
+                            job.unfinished = Some(BeforeRun { handled: stored, ended_runs });
+                        }
+                    } else {
+                        let in_state_since = since.max(boot_time);
+                        let earliest = in_state_since.max(now - MAX_DELAY_SECS);
+                        job.handled = earliest.min(now);
+                    }
+                    let last_start = started.unwrap_or(0).min(now);
+                    job.handled = job.handled.max(last_start);
+                }
+                // A reload has added the job, or has changed its times.
+                _ => {}
+            }
 
-            let handled = if catch_up { handled } else { handled.max(up_since.min(now)) };
-            self.jobs.insert(name, Job { text, zone, schedule, catch_up, handled, before, unfinished, ended_runs });
+            job.forget_ended_run(run, starts);
+            if !catch_up {
+                job.handled = job.handled.max(boot_time);
+            }
+            self.jobs.insert(name, job);
         }
 
         self.has_followed = true;
@@ -103,7 +133,7 @@ impl Jobs {
             let zone = job.zone.clone();
             let handled_before = job.handled;
             if job.is_due(now, &|at| offset(zone.as_deref(), at)) {
-                job.unfinished.get_or_insert((handled_before, job.ended_runs));
+                job.unfinished.get_or_insert(BeforeRun { handled: handled_before, ended_runs: job.ended_runs });
                 names.push(name.clone());
             }
         }
@@ -124,11 +154,25 @@ impl Jobs {
     /// only when it has ended, so a run that is cut off is repeated.
     pub fn kept(&self) -> BTreeMap<String, i64> {
         let jobs = self.jobs.iter().filter(|(_, job)| job.catch_up);
-        jobs.map(|(name, job)| (name.clone(), job.unfinished.map_or(job.handled, |(handled, _)| handled))).collect()
+        jobs.map(|(name, job)| (name.clone(), job.unfinished.map_or(job.handled, |before| before.handled))).collect()
     }
 }
 
 impl Job {
+    /// Clears `unfinished` if that run has ended.
+    fn forget_ended_run(&mut self, run: Run, starts: u32) {
+        let Some(before) = self.unfinished else { return };
+        let has_ended = match run {
+            Run::Idle => true,
+            Run::Requested | Run::Running | Run::CutOff => false,
+            // The shutdown may have come before the start.
+            Run::EndedBeforeShutdown => starts != before.ended_runs,
+        };
+        if has_ended {
+            self.unfinished = None;
+        }
+    }
+
     /// Whether the job is to start now. If a scheduled time has passed, marks all times up to `now` as handled.
     fn is_due(&mut self, now: i64, offset: Offset<'_>) -> bool {
         let has_fixed_times = !self.schedule.follows_clock();
@@ -136,7 +180,7 @@ impl Job {
             // The clock was set back.
             let is_correction = self.handled - now >= CLOCK_CORRECTION_SECS;
             if is_correction {
-                self.before = self.before.max(self.handled);
+                self.before_correction = self.before_correction.max(self.handled);
             }
             if is_correction || !has_fixed_times {
                 self.handled = now;
@@ -144,10 +188,10 @@ impl Job {
             return false;
         }
 
-        // If the clock has jumped past `before`, the times up to `before` count as handled again. If the clock reaches
-        // `before` gradually, the job runs at those times a second time.
-        if now > self.before + MAX_DELAY_SECS {
-            self.handled = self.handled.max(self.before);
+        // If the clock has jumped past the time of an earlier correction, all times up to that one count as handled
+        // again. If the clock gets there gradually, the job runs at those times a second time.
+        if now > self.before_correction + MAX_DELAY_SECS {
+            self.handled = self.handled.max(self.before_correction);
         }
 
         let was_due_within = |span: i64| {
@@ -184,7 +228,7 @@ mod tests {
     }
 
     /// The times at which a job starts if the clock shows these times, one after the other.
-    fn starts(schedule: &str, catch_up: bool, clock: impl IntoIterator<Item = i64>) -> Vec<i64> {
+    fn start_times(schedule: &str, catch_up: bool, clock: impl IntoIterator<Item = i64>) -> Vec<i64> {
         let mut clock = clock.into_iter().peekable();
         let since = *clock.peek().expect("a time");
         let known = JobSpec { name: "job".into(), schedule: schedule.into(), catch_up, since, ..JobSpec::default() };
@@ -205,21 +249,21 @@ mod tests {
     fn the_hour_that_is_skipped() {
         let night = || minutes(SPRING - HOUR, SPRING + 6 * HOUR);
         // The clock goes from 2:00 to 3:00.
-        assert_eq!(starts("30 2 * * *", false, night()), [SPRING + HOUR]);
-        assert_eq!(starts("0 3 * * *", false, night()), [SPRING + HOUR]);
-        assert_eq!(starts("0 4 * * *", false, night()), [SPRING + 2 * HOUR]);
+        assert_eq!(start_times("30 2 * * *", false, night()), [SPRING + HOUR]);
+        assert_eq!(start_times("0 3 * * *", false, night()), [SPRING + HOUR]);
+        assert_eq!(start_times("0 4 * * *", false, night()), [SPRING + 2 * HOUR]);
         let half_hours: Vec<i64> = (SPRING..SPRING + 6 * HOUR).step_by(1800).collect();
-        assert_eq!(starts("*/30 * * * *", false, minutes(SPRING - MINUTE, SPRING + 6 * HOUR)), half_hours);
+        assert_eq!(start_times("*/30 * * * *", false, minutes(SPRING - MINUTE, SPRING + 6 * HOUR)), half_hours);
     }
 
     #[test]
     fn the_hour_that_comes_twice() {
         let night = || minutes(AUTUMN - MINUTE, AUTUMN + 6 * HOUR);
         // The clock goes from 3:00 back to 2:00.
-        assert_eq!(starts("30 2 * * *", false, night()), [AUTUMN + 30 * MINUTE]);
-        assert_eq!(starts("30 3 * * *", false, night()), [AUTUMN + 150 * MINUTE]);
+        assert_eq!(start_times("30 2 * * *", false, night()), [AUTUMN + 30 * MINUTE]);
+        assert_eq!(start_times("30 3 * * *", false, night()), [AUTUMN + 150 * MINUTE]);
         let hours: Vec<i64> = (AUTUMN..AUTUMN + 6 * HOUR).step_by(3600).collect();
-        assert_eq!(starts("@hourly", false, night()), hours);
+        assert_eq!(start_times("@hourly", false, night()), hours);
     }
 
     #[test]
@@ -228,15 +272,15 @@ mod tests {
 
         // A day's sleep from 1:00 in Berlin on: 3:00 is too long ago.
         let day = [start, start + DAY - MINUTE, start + DAY];
-        assert_eq!(starts("0 3 * * *", false, day), [0_i64; 0]);
-        assert_eq!(starts("0 3 * * *", true, day), [start + DAY - MINUTE]);
-        assert_eq!(starts("*/5 * * * *", false, day), [start + DAY]);
+        assert_eq!(start_times("0 3 * * *", false, day), [0_i64; 0]);
+        assert_eq!(start_times("0 3 * * *", true, day), [start + DAY - MINUTE]);
+        assert_eq!(start_times("*/5 * * * *", false, day), [start + DAY]);
 
         // After an hour's sleep, a job with a fixed time runs late. An hourly job waits for its next time.
         let hour = [start, start + 3 * HOUR - 20 * MINUTE];
-        assert_eq!(starts("0 3 * * *", false, hour), [start + 3 * HOUR - 20 * MINUTE]);
-        assert_eq!(starts("@hourly", false, hour), [0_i64; 0]);
-        assert_eq!(starts("@hourly", true, hour), [start + 3 * HOUR - 20 * MINUTE]);
+        assert_eq!(start_times("0 3 * * *", false, hour), [start + 3 * HOUR - 20 * MINUTE]);
+        assert_eq!(start_times("@hourly", false, hour), [0_i64; 0]);
+        assert_eq!(start_times("@hourly", true, hour), [start + 3 * HOUR - 20 * MINUTE]);
     }
 
     #[test]
@@ -245,11 +289,11 @@ mod tests {
         let run = start + 2 * HOUR;
         // The clock is set back by an hour after the run at 3:00.
         let back = || minutes(start, run + 30 * MINUTE).chain(minutes(run - 30 * MINUTE, run + HOUR));
-        assert_eq!(starts("0 3 * * *", false, back()), [run]);
-        assert_eq!(starts("0 * * * *", false, back()), [start + HOUR, run, run]);
+        assert_eq!(start_times("0 3 * * *", false, back()), [run]);
+        assert_eq!(start_times("0 * * * *", false, back()), [start + HOUR, run, run]);
         // The clock is set back by a day, so it was wrong before.
         let day = minutes(start, run + 30 * MINUTE).chain(minutes(start - DAY, run - DAY + HOUR));
-        assert_eq!(starts("0 3 * * *", false, day), [run, run - DAY]);
+        assert_eq!(start_times("0 3 * * *", false, day), [run, run - DAY]);
     }
 
     #[test]
@@ -263,21 +307,22 @@ mod tests {
             ..JobSpec::default()
         };
         let kept = BTreeMap::from([("job".to_owned(), start)]);
-        let first = |known: JobSpec, now: i64, up_since: i64| {
+        // How many jobs a new scheduler starts at once.
+        let due_count = |known: JobSpec, now: i64, up_since: i64| {
             let mut jobs = Jobs::default();
             jobs.follow(vec![known], now, up_since, &kept);
             jobs.due(now, &berlin).len()
         };
 
-        assert_eq!(first(job(true, None), start + 5 * DAY, start + 5 * DAY), 1);
-        assert_eq!(first(job(false, None), start + 5 * DAY, start + 5 * DAY), 0);
-        assert_eq!(first(job(true, None), start + HOUR, start + HOUR), 0);
+        assert_eq!(due_count(job(true, None), start + 5 * DAY, start + 5 * DAY), 1);
+        assert_eq!(due_count(job(false, None), start + 5 * DAY, start + 5 * DAY), 0);
+        assert_eq!(due_count(job(true, None), start + HOUR, start + HOUR), 0);
 
         // Only the scheduler was down, and only briefly.
         let run = start + 2 * HOUR;
-        assert_eq!(first(job(false, None), run + 20, start), 1);
-        assert_eq!(first(job(false, Some(run)), run + 20, start), 0);
-        assert_eq!(first(job(false, None), run + 20, run + 10), 0);
+        assert_eq!(due_count(job(false, None), run + 20, start), 1);
+        assert_eq!(due_count(job(false, Some(run)), run + 20, start), 0);
+        assert_eq!(due_count(job(false, None), run + 20, run + 10), 0);
     }
 
     #[test]

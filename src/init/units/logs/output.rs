@@ -48,7 +48,8 @@ pub fn format_json(time: &str, unit: &str, is_own: bool, line: Line<'_>, out: &m
     let mut separator = b'{';
     for (name, value) in [("time", Some(time)), ("unit", Some(unit)), ("level", level), ("message", Some(message))] {
         let Some(value) = value else { continue };
-        out.push(std::mem::replace(&mut separator, b','));
+        out.push(separator);
+        separator = b',';
         push_string(name, out);
         out.push(b':');
         push_string(value, out);

@@ -100,17 +100,24 @@ fn after_data(mut rest: &[u8]) -> Option<&[u8]> {
         return Some(after);
     }
     while rest.first() == Some(&b'[') {
-        let mut quoted = false;
-        let mut escaped = false;
-        let end = rest.iter().position(|byte| {
-            let ends = *byte == b']' && !quoted;
-            quoted ^= *byte == b'"' && !escaped;
-            escaped = *byte == b'\\' && !escaped;
-            ends
-        })?;
-        rest = rest.get(end + 1..)?;
+        rest = rest.get(closing_bracket(rest)? + 1..)?;
     }
     Some(rest)
+}
+
+/// The position of the first `]` outside of quotes.
+fn closing_bracket(element: &[u8]) -> Option<usize> {
+    let mut is_quoted = false;
+    let mut is_escaped = false;
+    for (at, byte) in element.iter().enumerate() {
+        match byte {
+            b']' if !is_quoted => return Some(at),
+            b'"' if !is_escaped => is_quoted = !is_quoted,
+            _ => {}
+        }
+        is_escaped = *byte == b'\\' && !is_escaped;
+    }
+    None
 }
 
 #[cfg(test)]

@@ -145,7 +145,10 @@ impl<'a> Iterator for Assignments<'a> {
         loop {
             let buffer = std::mem::take(&mut self.rest);
             // The spare byte at the end is not a line.
-            let text = buffer.split_last().map(|(_, text)| text).filter(|text| !text.is_empty())?;
+            let (_, text) = buffer.split_last()?;
+            if text.is_empty() {
+                return None;
+            }
             let first_line_end = line_end(text);
 
             // The first pass writes nothing, because an error must not change the lines after it.
@@ -168,11 +171,10 @@ impl<'a> Iterator for Assignments<'a> {
                 let mut writer = StatementParser { text: &mut *statement_text, from: 0, to: 0, writes: true };
                 let _ = writer.statement();
                 writer.put(0);
-                let text = CStr::from_bytes_until_nul(statement_text);
-                return Some(
-                    text.map(|text| Assignment { line, text })
-                        .map_err(|_| ParseError { line, cause: ErrorKind::NotAnAssignment }),
-                );
+                return match CStr::from_bytes_until_nul(statement_text) {
+                    Ok(text) => Some(Ok(Assignment { line, text })),
+                    Err(_) => Some(Err(ParseError { line, cause: ErrorKind::NotAnAssignment })),
+                };
             }
         }
     }

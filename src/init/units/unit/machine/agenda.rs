@@ -89,7 +89,8 @@ impl Alarms {
 
     /// The earliest time of all units.
     fn first(&self) -> Option<Time> {
-        Some(self.of_node(1)).filter(|first| *first < NEVER)
+        let root = self.of_node(1);
+        (root < NEVER).then_some(root)
     }
 
     /// A unit whose time has come; `None` if there is none.
@@ -228,8 +229,8 @@ fn queue_earlier(due: &mut BitSet, position: usize, phase: &NodePhase) {
 fn must_stop(units: &[crate::unit::table::Unit], runtimes: &[UnitRuntime], leaving: &[bool], id: UnitId) -> bool {
     let (Some(unit), Some(runtime)) = (units.get(id.index()), runtimes.get(id.index())) else { return true };
     let is_lost = |bind: &UnitId| {
-        !runtimes.get(bind.index()).is_some_and(UnitRuntime::satisfied)
-            || leaving.get(bind.index()).copied().unwrap_or(true)
+        let is_up = runtimes.get(bind.index()).is_some_and(UnitRuntime::satisfied);
+        !is_up || leaving.get(bind.index()).copied().unwrap_or(true)
     };
     !runtime.wanted || runtime.restart_pending || runtime.skip.is_some() || unit.binds.iter().any(is_lost)
 }

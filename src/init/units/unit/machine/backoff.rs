@@ -30,7 +30,8 @@ impl Backoff {
 
 /// FNV-1a of the arguments, then the mixer of SplitMix64, so that similar arguments give unrelated results.
 fn hash(seed: u64, name: &str, failures: u32) -> u64 {
-    rng::mix(text::hash(seed.to_le_bytes().into_iter().chain(name.bytes()).chain(failures.to_le_bytes())))
+    let bytes = seed.to_le_bytes().into_iter().chain(name.bytes()).chain(failures.to_le_bytes());
+    rng::mix(text::hash(bytes))
 }
 
 #[cfg(test)]

@@ -147,15 +147,14 @@ impl Machine {
 
 /// The evidence that `left` is the daemon of a service, given the lifetime of its main process.
 fn service_evidence(unit: &Unit, lifetime: Lifetime, left: Leftover<'_>) -> Option<Evidence> {
-    match lifetime {
-        // Any process in the group qualifies, too, such as one that a script has started with `&`. That excludes a
-        // helper such as gpg-agent, which has its own session.
-        Lifetime::Launcher => exec_evidence(unit, left).or(left.joined.then_some(Evidence::Started)),
+    match (lifetime, exec_evidence(unit, left)) {
+        // Any process in the group qualifies, such as one that a script has started with `&`. That excludes a helper
+        // such as gpg-agent, which has its own session.
+        (Lifetime::Launcher, None) if left.joined => Some(Evidence::Started),
         // This includes the intermediate child of a double fork, which is still in the group.
-        Lifetime::Waited => exec_evidence(unit, left),
-        Lifetime::Served => {
-            exec_evidence(unit, left).filter(|evidence| *evidence == Evidence::Named && left.joined && left.execed)
-        }
+        (Lifetime::Launcher | Lifetime::Waited, evidence) => evidence,
+        (Lifetime::Served, Some(Evidence::Named)) if left.joined && left.execed => Some(Evidence::Named),
+        (Lifetime::Served, _) => None,
     }
 }
 
@@ -163,8 +162,13 @@ fn service_evidence(unit: &Unit, lifetime: Lifetime, left: Leftover<'_>) -> Opti
 fn exec_evidence(unit: &Unit, left: Leftover<'_>) -> Option<Evidence> {
     // The kernel keeps 15 bytes of a program's name.
     let is_named = !left.name.is_empty() && exec_words(unit).any(|program| program.starts_with(left.name));
-    let starts = || exec_words(unit).any(|word| START_WORDS.contains(&word));
-    if is_named { Some(Evidence::Named) } else { starts().then_some(Evidence::Started) }
+    if is_named {
+        Some(Evidence::Named)
+    } else if exec_words(unit).any(|word| START_WORDS.contains(&word)) {
+        Some(Evidence::Started)
+    } else {
+        None
+    }
 }
 
 /// The words of `exec`, without directories. A shell script in `exec` is split into words, too.

@@ -130,8 +130,9 @@ impl Machine {
 
         // The processes that the command has left behind also belong to the unit.
         let kills_cgroup = self.unit(id).is_some_and(Unit::kills_cgroup);
-        if let Some((_, UnitRuntime { state: State::Stopping(stop), .. })) =
-            self.unit_mut(id).filter(|_| kills_cgroup && !forced)
+        if let Some((_, UnitRuntime { state: State::Stopping(stop), .. })) = self.unit_mut(id)
+            && kills_cgroup
+            && !forced
         {
             stop.step = StopStep::Signalled(None);
             stop.deadline = now + timeout;

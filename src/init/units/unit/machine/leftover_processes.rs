@@ -221,7 +221,8 @@ impl Machine {
             }
             None => {
                 *next_poll = if *scope == SignalScope::All { now } else { now + pause };
-                if std::mem::take(&mut stop.quiet) {
+                if stop.quiet {
+                    stop.quiet = false;
                     let exited_cleanly =
                         unrequested && stop.ended == Some(ExitReason::Code(0)) && runtime.stopping_deadline.is_none();
                     let may_have_started_service =
@@ -261,12 +262,14 @@ impl Machine {
         }
 
         runtime.resume(state);
-        runtime.group = Some(new_main.group).filter(|group| *group != new_main.pid);
+        runtime.group = if new_main.group == new_main.pid { None } else { Some(new_main.group) };
         let log_line = if is_successor {
             Some((Level::Info, messages::replaced(unit, new_main.pid)))
+        } else if runtime.background {
+            None
         } else {
-            let is_new = !std::mem::replace(&mut runtime.background, true);
-            is_new.then(|| (Level::Warning, messages::went_into_the_background(unit, new_main.pid)))
+            runtime.background = true;
+            Some((Level::Warning, messages::went_into_the_background(unit, new_main.pid)))
         };
 
         if unit.attributes.pid_file.is_some() {

@@ -234,10 +234,8 @@ impl Machine {
                 restarts: runtime.starts.saturating_sub(1),
                 last_exit: runtime.last_exit,
                 ready_after: runtime.ready_after,
-                // A probe that could not be executed counts as at least one failure.
-                failed_probes: (unit.health.is_some() && runtime.state() == UnitState::Up)
-                    .then(|| runtime.failed_probes.max(runtime.probe_error.is_some().into())),
-                schedule: unit.schedule.as_deref().filter(|_| unit.enabled),
+                failed_probes: shown_failed_probes(unit, runtime),
+                schedule: if unit.enabled { unit.schedule.as_deref() } else { None },
                 catch_up: unit.catch_up,
                 time_zone: unit.time_zone.as_deref(),
                 gave_up: unit.counts_failed_runs() && matches!(runtime.state, State::Failed(DownReason::GaveUp { .. })),
@@ -345,4 +343,13 @@ impl Machine {
         }
         self.begin_probing(now, id);
     }
+}
+
+/// The value of [`UnitView::failed_probes`].
+fn shown_failed_probes(unit: &Unit, runtime: &UnitRuntime) -> Option<u32> {
+    if unit.health.is_none() || runtime.state() != UnitState::Up {
+        return None;
+    }
+    // A probe that could not be executed counts as at least one failure.
+    if runtime.probe_error.is_some() { Some(runtime.failed_probes.max(1)) } else { Some(runtime.failed_probes) }
 }

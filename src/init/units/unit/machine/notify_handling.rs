@@ -33,8 +33,11 @@ impl Machine {
     /// one of its processes.
     pub(crate) fn notified(&mut self, now: Time, id: UnitId, (sender, kin): (Pid, bool), notices: Vec<Notice>) {
         let Some((unit, runtime)) = self.unit_mut(id) else { return };
-        let is_allowed_for = |main| main == sender || (kin && unit.notify_from == NotifyFrom::Cgroup);
-        if !runtime.main_pid().is_some_and(is_allowed_for) {
+        let is_allowed = match runtime.main_pid() {
+            Some(main) => main == sender || (kin && unit.notify_from == NotifyFrom::Cgroup),
+            None => false,
+        };
+        if !is_allowed {
             // Remember the sender, which may become the main process later. Pids 0 (a sender outside the pid namespace)
             // and 1 are left out, because a snapshot accepts only pids that a unit's process can have.
             if notices.contains(&Notice::Ready) && sender.0 > 1 {
@@ -90,7 +93,7 @@ impl Machine {
                 }
             }
             Notice::WatchdogSpan(span) => runtime.watchdog.set(now, span, up),
-            Notice::ExtendTimeout(span) => self.extend(now, id, span),
+            Notice::ExtendTimeout(span) => self.extend_timeout(now, id, span),
             Notice::MainPid { pid, group } => {
                 if pid != main {
                     self.hand_over(now, id, main, pid, group);
@@ -102,7 +105,7 @@ impl Machine {
     /// Moves the deadline of the current step to `span` from now, each time that the unit requests it. In a shutdown
     /// the extension is limited: the units that stop later keep half of the time that was left when this unit began to
     /// stop.
-    fn extend(&mut self, now: Time, id: UnitId, span: Duration) {
+    fn extend_timeout(&mut self, now: Time, id: UnitId, span: Duration) {
         let hurried = matches!(self.phase, NodePhase::Stopping(progress) if progress.hurried);
         let began = match (self.phase, self.runtime(id)) {
             (NodePhase::Stopping(progress), Some(runtime)) => runtime.since.max(progress.started),
@@ -141,7 +144,7 @@ impl Machine {
         let is_pid_free = self.owner(new).is_none();
         let Some((unit, runtime)) = self.unit_mut(id) else { return };
         let may_hand_over = is_pid_free && !unit.main;
-        let Some(group) = group.filter(|_| may_hand_over) else {
+        let (Some(group), true) = (group, may_hand_over) else {
             let text = messages::foreign_main(unit, new);
             if !runtime.foreign_notice_logged {
                 runtime.foreign_notice_logged = true;
@@ -167,7 +170,7 @@ impl Machine {
             _ => return,
         };
 
-        runtime.group = Some(group).filter(|group| *group != new);
+        runtime.group = if group == new { None } else { Some(group) };
         if unit.attributes.pid_file.is_some() {
             runtime.other_ready = Some(new);
         }

@@ -241,7 +241,8 @@ impl Machine {
     /// Logs a failed probe, but only once for each start: it may fail every second.
     fn log_probe_error(&mut self, id: UnitId, text: String) {
         let Some(runtime) = self.runtimes.touch(id) else { return };
-        if !std::mem::replace(&mut runtime.probe_error_logged, true) {
+        if !runtime.probe_error_logged {
+            runtime.probe_error_logged = true;
             self.log(Level::Warning, text);
         }
     }

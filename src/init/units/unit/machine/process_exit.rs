@@ -226,7 +226,7 @@ impl Machine {
 
     /// All processes of the unit have exited: enters the next state, by `policy` if the unit is still wanted.
     pub(crate) fn enter_next_state(&mut self, now: Time, id: UnitId, policy: Policy, why: DownReason) {
-        let start_blocked = self.unit(id).is_some_and(|unit| !self.starts(unit));
+        let start_blocked = self.unit(id).is_some_and(|unit| !self.phase_allows_start(unit));
         let Some((unit, runtime)) = self.unit_mut(id) else { return };
         if policy == Policy::Done && unit.schedule.is_some() {
             runtime.history.last_success = Some(now);
@@ -234,8 +234,8 @@ impl Machine {
 
         // A unit with a `stop` command always enters `done` first: the effects of its start must be undone.
         let must_be_undone = policy == Policy::Done && runtime.stop_command(unit).is_some();
-        // A unit enters `off` if it is not wanted, may not start now, or is to be skipped.
-        if (!runtime.wanted || start_blocked || runtime.skip.is_some()) && !must_be_undone {
+        let must_stay_down = !runtime.wanted || start_blocked || runtime.skip.is_some();
+        if must_stay_down && !must_be_undone {
             runtime.restart_pending = false;
             runtime.enter(State::Off, now);
         } else if unit.main {
@@ -275,7 +275,8 @@ impl Machine {
                 Policy::Fail => {
                     let permanent =
                         matches!(&why, DownReason::Ended(how) | DownReason::EarlyEnd(how) if unit.permanent(*how));
-                    match unit.give_up.filter(|_| !permanent) {
+                    match unit.give_up {
+                        _ if permanent => {}
                         Some(rule) if unit.counts_failed_runs() => {
                             if runtime.failed.count(now, &rule) {
                                 return self.give_up(now, id, rule, why);
@@ -385,7 +386,10 @@ impl Machine {
         }
 
         // Giving up is a failure, even after an exit status of 0.
-        let failure_status = runtime.last_exit.map(status).filter(|code| *code != 0).unwrap_or(1);
+        let failure_status = match runtime.last_exit.map(status) {
+            None | Some(0) => 1,
+            Some(code) => code,
+        };
         let because = messages::cause(unit, &why);
         runtime.enter_because(State::Failed(why), now, &because);
         self.log(Level::Error, text);
@@ -467,8 +471,9 @@ impl Machine {
                 self.all_exited(now, id);
             }
             None => {
-                let command_group = command.filter(|_| kills_cgroup).map(|group| (group, SignalScope::All));
-                stop.left = stop.left.or(command_group);
+                if kills_cgroup && stop.left.is_none() {
+                    stop.left = command.map(|group| (group, SignalScope::All));
+                }
                 if in_time {
                     stop.deadline = now + timeout;
                     self.stop_leftovers(now, id);

@@ -76,29 +76,29 @@ impl Machine {
         let mut remaining_differences = differences.iter_mut();
         for (unit, index) in table.units.iter().zip(old_indices) {
             let skip = skips.next().flatten();
-            let before =
-                index.and_then(|at| old.get_mut(at)).and_then(|pair| pair.take_if(|(_, runtime)| !runtime.forgotten));
+            let old_slot = index.and_then(|at| old.get_mut(at));
+            let before = old_slot.and_then(|slot| slot.take_if(|(_, runtime)| !runtime.forgotten));
             let found = if unit.main || unit.last { None } else { remaining_differences.next() };
             runtimes.push(match (before, found) {
-                (Some((old, mut runtime)), Some(found)) => {
-                    runtime.save_stop_settings(&old, unit);
+                (Some((old_unit, mut runtime)), Some(found)) => {
+                    runtime.save_stop_settings(&old_unit, unit);
                     let skipped = matches!(runtime.state, State::Skipped(_));
                     let idle = skipped || matches!(runtime.state, State::Off | State::Waiting);
-                    let wanted = runtime.wanted;
+                    let was_wanted = runtime.wanted;
                     runtime.adopt(unit, found, skip, now);
 
-                    if old.health != unit.health {
+                    if old_unit.health != unit.health {
                         self.queue.extend(runtime.restart_health_probe(unit, now));
                     }
                     // The comparison of the tables does not know the unit's state, so the reported effect is corrected
                     // here. Only a unit that runs, is wanted and is no job is really restarted.
-                    if found.fate == ReloadEffect::Restarted && !idle && wanted && !runtime.wanted {
-                        // It became a job.
-                        found.fate = ReloadEffect::SwitchedOff;
-                    } else if found.fate == ReloadEffect::Restarted
-                        && (idle || !runtime.wanted || unit.schedule.is_some())
-                    {
-                        found.fate = ReloadEffect::Changed;
+                    if found.fate == ReloadEffect::Restarted {
+                        if !idle && was_wanted && !runtime.wanted {
+                            // It became a job.
+                            found.fate = ReloadEffect::SwitchedOff;
+                        } else if idle || !runtime.wanted || unit.schedule.is_some() {
+                            found.fate = ReloadEffect::Changed;
+                        }
                     }
 
                     if runtime.skip.is_some() {

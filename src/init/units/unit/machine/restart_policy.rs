@@ -3,13 +3,22 @@
 use super::state::{DownReason, Policy};
 use crate::unit::{Errno, ExitReason, Kind, Ready, Restart, SpawnError, Stage, Unit};
 
-/// ENOENT, EACCES, ENOTDIR: the program is missing, but its disk may be mounted later. Retries use the longest delay.
-const MISSING_PROGRAM_ERRNOS: [Errno; 3] = [Errno(2), Errno(13), Errno(20)];
-/// EINTR, EIO, EAGAIN, ENOMEM, ENFILE, EMFILE, ETXTBSY, ENOSPC: transient errors, mostly resource shortages.
-const TRANSIENT_ERRNOS: [Errno; 8] =
-    [Errno(4), Errno(5), Errno(11), Errno(12), Errno(23), Errno(24), Errno(26), Errno(28)];
-/// EPERM, EACCES, EINVAL, ENOSYS, EOPNOTSUPP: the call is forbidden or unknown.
-const LASTING_ERRNOS: [Errno; 5] = [Errno(1), Errno(13), Errno(22), Errno(38), Errno(95)];
+/// The program is missing, but its disk may be mounted later. Retries use the longest delay.
+const MISSING_PROGRAM_ERRNOS: [Errno; 3] = [Errno(libc::ENOENT), Errno(libc::EACCES), Errno(libc::ENOTDIR)];
+/// Transient errors, mostly resource shortages.
+const TRANSIENT_ERRNOS: [Errno; 8] = [
+    Errno(libc::EINTR),
+    Errno(libc::EIO),
+    Errno(libc::EAGAIN),
+    Errno(libc::ENOMEM),
+    Errno(libc::ENFILE),
+    Errno(libc::EMFILE),
+    Errno(libc::ETXTBSY),
+    Errno(libc::ENOSPC),
+];
+/// The call is forbidden or unknown.
+const LASTING_ERRNOS: [Errno; 5] =
+    [Errno(libc::EPERM), Errno(libc::EACCES), Errno(libc::EINVAL), Errno(libc::ENOSYS), Errno(libc::EOPNOTSUPP)];
 
 impl Errno {
     /// Whether a fork that has failed with this error would fail again, however long it waits.

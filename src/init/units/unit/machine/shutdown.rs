@@ -213,7 +213,10 @@ impl Machine {
                 };
                 match role(unit, runtime) {
                     ShutdownRole::Stops => return true,
-                    ShutdownRole::Idle if !std::mem::replace(seen, true) => next.push(other),
+                    ShutdownRole::Idle if !*seen => {
+                        *seen = true;
+                        next.push(other);
+                    }
                     ShutdownRole::Idle | ShutdownRole::Absent => {}
                 }
             }
@@ -310,7 +313,10 @@ impl Machine {
                     let until = match (progress.forced, progress.hurried) {
                         (true, _) => now + FINAL_KILL_TIMEOUT,
                         (false, true) => now + HURRIED_TIMEOUT,
-                        (false, false) => (now + ORPHAN_GRACE).min(progress.until.max(now)),
+                        (false, false) => {
+                            let end_of_budget = progress.until.max(now);
+                            end_of_budget.min(now + ORPHAN_GRACE)
+                        }
                     };
                     self.phase = NodePhase::Sweeping { progress, signal, due: true, until };
                 }
@@ -444,7 +450,11 @@ impl Machine {
     /// The goal and the exit status of the shutdown; `None` until it is complete.
     pub fn verdict(&self) -> Option<Verdict> {
         let NodePhase::Halted(goal) = self.phase else { return None };
-        let status = self.cause_status.or(self.main_status).unwrap_or(u8::from(self.killed));
+        let status = match self.cause_status.or(self.main_status) {
+            Some(status) => status,
+            None if self.killed => 1,
+            None => 0,
+        };
         Some(Verdict { goal, status })
     }
 

@@ -54,7 +54,8 @@ impl Machine {
         let group_of = |id: UnitId| Some(&self.unit(id)?.supervisor.as_ref()?.stop_group);
         let Some(own_group) = group_of(id) else { return false };
         // Only units of the same `stop-group` stop together. A unit without a `stop-group` stops alone.
-        self.dependency_index.order.iter().skip(self.dependency_index.position(id) + 1).any(|later| {
+        let mut later_units = self.dependency_index.order.iter().skip(self.dependency_index.position(id) + 1);
+        later_units.any(|later| {
             self.runtime(*later).is_some_and(|runtime| !runtime.down())
                 && group_of(*later).is_some_and(|group| group.is_none() || group != own_group)
         })

@@ -108,40 +108,37 @@ impl Machine {
             State::Off => (runtime.wanted && running).then_some(Decision::Wait),
             State::Skipped(_) | State::Failed(_) | State::Stuck { .. } => None,
             State::Waiting if !runtime.wanted => Some(Decision::TurnOff),
-            State::Waiting if !self.starts(unit) => None,
+            State::Waiting if !self.phase_allows_start(unit) => None,
             State::Waiting if self.may_start(id, unit, runtime) => Some(Decision::Start),
-            State::Waiting => (self.waits_for_wants(unit, runtime) && now >= runtime.wanted_since + WANTS_TIMEOUT)
-                .then_some(Decision::GiveUpWants),
+            State::Waiting if self.waits_for_wants(unit, runtime) && now >= runtime.wanted_since + WANTS_TIMEOUT => {
+                Some(Decision::GiveUpWants)
+            }
+            State::Waiting => None,
             State::Backoff { .. } if !runtime.wanted => Some(Decision::TurnOff),
-            State::Backoff { until, .. } => (now >= *until && self.starts(unit)).then_some(Decision::Wait),
+            State::Backoff { until, .. } => (now >= *until && self.phase_allows_start(unit)).then_some(Decision::Wait),
             State::Starting { pid: None, .. } => None,
             State::Starting { pid: Some(_), .. } if self.must_leave(id) => {
                 self.may_stop(id).then_some(Decision::Stop(None))
             }
             State::Starting { pid: Some(_), .. } if !running => None,
             State::Starting { pid: Some(_), deadline } => {
-                let is_late = deadline.is_some_and(|limit| now >= limit);
-                let timed_out = is_late.then(|| DownReason::StartTimeout(unit.start_timeout.unwrap_or_default()));
-                let slow = runtime.slow_at(unit).is_some_and(|at| now >= at);
-                let stop = timed_out.or(runtime.watchdog.expired(now)).map(|why| Decision::Stop(Some(why)));
-                stop.or(slow.then_some(Decision::LogSlowStart))
+                if deadline.is_some_and(|limit| now >= limit) {
+                    let why = DownReason::StartTimeout(unit.start_timeout.unwrap_or_default());
+                    Some(Decision::Stop(Some(why)))
+                } else if let Some(why) = runtime.watchdog.expired(now) {
+                    Some(Decision::Stop(Some(why)))
+                } else if runtime.slow_at(unit).is_some_and(|at| now >= at) {
+                    Some(Decision::LogSlowStart)
+                } else {
+                    None
+                }
             }
             State::Up { .. } if self.must_leave(id) => self.may_stop(id).then_some(Decision::Stop(None)),
             State::Up { .. } if !running => None,
             State::Up { .. } if matches!(runtime.reloading, Reloading::Asked(until) if now >= until) => {
                 Some(Decision::Reloaded)
             }
-            State::Up { .. } => {
-                let lingers = runtime.stopping_deadline.is_some_and(|until| now >= until);
-                let lingered = lingers.then_some(DownReason::Lingered(unit.stop_timeout));
-                let unhealthy = match &unit.health {
-                    Some(health) if runtime.failed_probes >= health.fails && runtime.stopping_deadline.is_none() => {
-                        Some(DownReason::Unhealthy(health.fails))
-                    }
-                    _ => None,
-                };
-                runtime.watchdog.expired(now).or(lingered).or(unhealthy).map(|why| Decision::Stop(Some(why)))
-            }
+            State::Up { .. } => runtime.failure_while_up(unit, now).map(|why| Decision::Stop(Some(why))),
             State::Done if !(self.must_leave(id) && self.may_stop(id)) => None,
             State::Done if runtime.stops_when_done(unit) => Some(Decision::Stop(None)),
             State::Done if runtime.wanted => Some(Decision::Wait),
@@ -169,7 +166,7 @@ impl Machine {
 
     /// Whether `unit` may start in this phase. In a shutdown only `logd` may, so that the lines of the units that stop
     /// are kept.
-    pub(crate) fn starts(&self, unit: &Unit) -> bool {
+    pub(crate) fn phase_allows_start(&self, unit: &Unit) -> bool {
         matches!(self.phase, NodePhase::Running) || (unit.last && self.phase.stops_units())
     }
 
@@ -470,7 +467,7 @@ impl Machine {
             State::Waiting => {
                 (running && self.waits_for_wants(unit, runtime)).then_some(runtime.wanted_since + WANTS_TIMEOUT)
             }
-            State::Backoff { until, .. } => self.starts(unit).then_some(*until),
+            State::Backoff { until, .. } => self.phase_allows_start(unit).then_some(*until),
             // The process is not forked yet: a deadline would have no effect.
             State::Starting { pid: None, .. }
             | State::Stopping(Stop { step: StopStep::Command(None) | StopStep::Finish(None), .. }) => None,
@@ -491,6 +488,18 @@ impl Machine {
 }
 
 impl UnitRuntime {
+    /// The failure for which a unit that is up must be stopped, if there is one.
+    fn failure_while_up(&self, unit: &Unit, now: Time) -> Option<DownReason> {
+        if let Some(why) = self.watchdog.expired(now) {
+            return Some(why);
+        }
+        match (self.stopping_deadline, &unit.health) {
+            (Some(until), _) if now >= until => Some(DownReason::Lingered(unit.stop_timeout)),
+            (None, Some(health)) if self.failed_probes >= health.fails => Some(DownReason::Unhealthy(health.fails)),
+            _ => None,
+        }
+    }
+
     /// When to log that the start takes long; `None` if that was logged, if the unit has a `start-timeout`, or if it is
     /// ready as soon as it is executed.
     fn slow_at(&self, unit: &Unit) -> Option<Time> {

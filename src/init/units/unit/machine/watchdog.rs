@@ -22,19 +22,6 @@ impl Machine {
         }
 
         let span = now.since(began);
-        let has_extendable_deadline = |runtime: &UnitRuntime| match &runtime.state {
-            State::Starting { deadline, .. } => {
-                (deadline.is_some() && !runtime.deadline_extended) || runtime.watchdog.can_extend()
-            }
-            State::Up { .. } => {
-                (runtime.probe_pid().is_some() && !runtime.deadline_extended) || runtime.watchdog.can_extend()
-            }
-            State::Stopping(_) => !runtime.deadline_extended,
-            // The units that it wants could not run either.
-            State::Waiting => !runtime.deadline_extended && !runtime.wants_over,
-            _ => false,
-        };
-
         let all = (0..=u16::MAX).map(UnitId).zip(&*self.runtimes);
         let to_extend: Vec<UnitId> =
             all.filter(|(_, runtime)| has_extendable_deadline(runtime)).map(|(id, _)| id).collect();
@@ -58,5 +45,20 @@ impl Machine {
                 runtime.watchdog.extended = true;
             }
         }
+    }
+}
+
+fn has_extendable_deadline(runtime: &UnitRuntime) -> bool {
+    match &runtime.state {
+        State::Starting { deadline, .. } => {
+            (deadline.is_some() && !runtime.deadline_extended) || runtime.watchdog.can_extend()
+        }
+        State::Up { .. } => {
+            (runtime.probe_pid().is_some() && !runtime.deadline_extended) || runtime.watchdog.can_extend()
+        }
+        State::Stopping(_) => !runtime.deadline_extended,
+        // The units that it wants could not run either.
+        State::Waiting => !runtime.deadline_extended && !runtime.wants_over,
+        _ => false,
     }
 }

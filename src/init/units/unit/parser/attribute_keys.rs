@@ -43,10 +43,11 @@ pub fn groups(field: &mut Field<'_>, draft: &mut Draft) {
 pub fn user_or_group<'a>(field: &mut Field<'a>, at: &'a Value<'a>, what: &str) -> Option<UserOrGroup> {
     match at.get_ref() {
         DeValue::Integer(_) => {
-            integer(at).filter(|number| *number != u32::MAX).map(UserOrGroup::Number).or_else(|| {
+            let number = integer::<u32>(at).filter(|number| *number != u32::MAX);
+            if number.is_none() {
                 field.refuse(at, format!("it is not a {what} number"), "write a number from 0 to 4294967294");
-                None
-            })
+            }
+            number.map(UserOrGroup::Number)
         }
         DeValue::String(name) if !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_digit()) => {
             let number = name.parse().ok().filter(|number| *number != u32::MAX);
@@ -90,11 +91,13 @@ fn octal<'a>(field: &mut Field<'a>, at: &'a Value<'a>, what: &str, max: u32) -> 
         _ => field.text_at(at)?,
     };
     let is_octal = written.bytes().all(|digit| (b'0'..=b'7').contains(&digit)) && (1..=4).contains(&written.len());
-    let parsed = u32::from_str_radix(written, 8).ok().filter(|number| is_octal && *number <= max);
-    if parsed.is_none() {
-        field.reject(at, format!("{} is not a {what}", quoted(written)));
+    match u32::from_str_radix(written, 8) {
+        Ok(number) if is_octal && number <= max => Some(number),
+        _ => {
+            field.reject(at, format!("{} is not a {what}", quoted(written)));
+            None
+        }
     }
-    parsed
 }
 
 /// Parses an absolute path.

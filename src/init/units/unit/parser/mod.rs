@@ -21,7 +21,7 @@ use std::collections::BTreeSet;
 use toml::de::{DeTable, DeValue};
 
 use super::table::builtin_units::JOBD;
-use super::table::{Index, Need, Table, UnitId, graph};
+use super::table::{Index, Need, Table, UnitId, dependency_index, graph};
 use base::suggest::nearest;
 use base::text::lookalike;
 use diagnostic::{Diagnostic, Position, RawDiagnostic, line_starts, located, quoted};
@@ -282,7 +282,9 @@ impl Parser {
 
         let jobs = drafts.iter().filter(|draft| draft.unit.schedule.is_some());
         let jobs: Vec<String> = jobs.map(|draft| draft.unit.name.clone()).collect();
-        if let Some(other) = drafts.iter().find(|draft| draft.unit.name == JOBD && !jobs.is_empty()) {
+        if !jobs.is_empty()
+            && let Some(other) = drafts.iter().find(|draft| draft.unit.name == JOBD)
+        {
             let text = format!("unable to read unit {JOBD}: PID 1 adds that unit itself if another one has a schedule");
             self.report(other.name_position, text, "choose another name");
         }
@@ -408,7 +410,8 @@ fn validate_name(name: &str) -> Result<(), (String, &'static str)> {
         return Err((format!("the name is longer than {MAX_NAME_BYTES} bytes"), "choose a shorter name"));
     }
     let letter = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
-    if !name.bytes().next().is_some_and(letter) || !name.bytes().all(|byte| letter(byte) || b"-_.".contains(&byte)) {
+    let has_valid_start = name.bytes().next().is_some_and(letter);
+    if !has_valid_start || !name.bytes().all(|byte| letter(byte) || b"-_.".contains(&byte)) {
         return Err((
             "not a name for a unit".to_owned(),
             "write a small letter or a digit, then small letters, digits, -, _ and .",
@@ -446,10 +449,7 @@ fn resolved(draft: Draft, index: &Index<'_>) -> super::table::Unit {
 impl Table {
     /// An order in which the units can start one by one: after their dependencies, otherwise as in the files.
     pub fn order(&self) -> Vec<UnitId> {
-        let after = |unit: &super::table::Unit| {
-            let needs = unit.needs.iter().map(|need| need.unit);
-            needs.chain(unit.binds.iter().copied()).chain(unit.wants.iter().copied()).map(UnitId::index).collect()
-        };
+        let after = |unit: &super::table::Unit| dependency_index::edges(unit).map(UnitId::index).collect();
         let edges: Vec<Vec<usize>> = self.units.iter().map(after).collect();
         let order = graph::order(&edges).unwrap_or_default();
         order.into_iter().filter_map(|at| u16::try_from(at).ok().map(UnitId)).collect()

@@ -161,7 +161,7 @@ pub fn reload_signal(field: &mut Field<'_>, draft: &mut Draft) {
     let Some(name) = field.text() else { return };
     match signal_named(field, field.value, name) {
         // KILL and STOP cannot be caught.
-        Some(Signal(9 | 19)) => {
+        Some(Signal(libc::SIGKILL | libc::SIGSTOP)) => {
             field.reject(field.value, "no process can take that as a request");
         }
         Some(signal) => draft.unit.reload_signal = Some(signal),

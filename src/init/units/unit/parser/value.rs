@@ -92,7 +92,10 @@ impl<'a> Field<'a> {
             self.wrong(self.value);
             return None;
         };
-        let value = integer(self.value).filter(|value| (min..=max).contains(value)).and_then(|it| T::try_from(it).ok());
+        let value = match integer::<i64>(self.value) {
+            Some(parsed) if (min..=max).contains(&parsed) => T::try_from(parsed).ok(),
+            _ => None,
+        };
         if value.is_none() {
             self.reject(self.value, format!("{number} is not between {min} and {max}"));
         }

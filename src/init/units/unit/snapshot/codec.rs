@@ -305,7 +305,10 @@ pub fn parse<T: Record>(text: &str, table: &Table) -> Result<T, String> {
     let mut part = T::default();
     let mut refusal = None;
     part.visit(&mut Codec::read(document.get_ref(), "the page", &mut refusal, table));
-    refusal.map_or(Ok(part), Err)
+    match refusal {
+        Some(why) => Err(why),
+        None => Ok(part),
+    }
 }
 
 /// Writes a TOML table in braces, as the value of an entry.

@@ -161,7 +161,10 @@ impl<'a> Snapshot<'a> {
         };
         let mut refusal = None;
         visit(&mut Codec::read(found, name, &mut refusal, table));
-        refusal.map_or(Ok(()), Err)
+        match refusal {
+            Some(why) => Err(why),
+            None => Ok(()),
+        }
     }
 
     /// Reads every section of the table `name`, if there is one, and passes the name of each to `visit`.
@@ -182,7 +185,10 @@ impl<'a> Snapshot<'a> {
                 _ => return Err(format!("{} of {name} makes no sense", key.get_ref())),
             }
         }
-        refusal.map_or(Ok(()), Err)
+        match refusal {
+            Some(why) => Err(why),
+            None => Ok(()),
+        }
     }
 
     /// Restores the state machine. `table` must be the table that it had.
@@ -253,22 +259,6 @@ impl Machine {
     /// The processes that were requested by an action, but not confirmed. If PID 1 had an internal error, it was
     /// probably forking one of them.
     pub fn unconfirmed_spawns(&self) -> Vec<(UnitId, Role)> {
-        let requested_process = |(id, runtime): (UnitId, &UnitRuntime)| match &runtime.state {
-            State::Starting { pid: None, .. } => Some((id, Role::Main)),
-            State::Stopping(Stop { step: StopStep::Command(None), .. }) => Some((id, Role::Stop)),
-            State::Stopping(Stop { step: StopStep::Finish(None), .. }) => Some((id, Role::Finish)),
-            State::Off
-            | State::Skipped(_)
-            | State::Waiting
-            | State::Backoff { .. }
-            | State::Starting { pid: Some(_), .. }
-            | State::Up { .. }
-            | State::Done
-            | State::Stopping(_)
-            | State::Stuck { .. }
-            | State::Failed(_) => None,
-        };
-
         let is_queued =
             |(unit, role): &(UnitId, Role)| self.queue.contains(&Action::Spawn { unit: *unit, role: *role });
         let requested_probe =
@@ -300,6 +290,25 @@ impl Machine {
                 *next_poll = Time::ZERO;
             }
         }
+    }
+}
+
+/// The process, other than a probe, that the unit has requested and whose pid it does not know yet.
+fn requested_process((id, runtime): (UnitId, &UnitRuntime)) -> Option<(UnitId, Role)> {
+    match &runtime.state {
+        State::Starting { pid: None, .. } => Some((id, Role::Main)),
+        State::Stopping(Stop { step: StopStep::Command(None), .. }) => Some((id, Role::Stop)),
+        State::Stopping(Stop { step: StopStep::Finish(None), .. }) => Some((id, Role::Finish)),
+        State::Off
+        | State::Skipped(_)
+        | State::Waiting
+        | State::Backoff { .. }
+        | State::Starting { pid: Some(_), .. }
+        | State::Up { .. }
+        | State::Done
+        | State::Stopping(_)
+        | State::Stuck { .. }
+        | State::Failed(_) => None,
     }
 }
 

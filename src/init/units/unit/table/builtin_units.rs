@@ -84,7 +84,7 @@ impl Table {
         logd.kill = Kill::Main;
         // `logd` ignores the usual termination signals. At SIGUSR1 it writes out what it has read, and leaves the rest
         // to the next `logd`.
-        logd.stop_signal = Signal(10);
+        logd.stop_signal = Signal(libc::SIGUSR1);
         logd.last = true;
         // While `logd` is down, the pipes fill up and block the units that write to them.
         logd.backoff.cap = Duration::from_secs(1);

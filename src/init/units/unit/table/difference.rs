@@ -59,9 +59,10 @@ pub fn difference(old: &Table, new: &Table) -> Vec<Difference> {
     let old_index = old.index();
     let new_index = new.index();
     let kept = new.units.iter().filter(|unit| !is_builtin(unit)).map(|unit| {
-        let before =
-            old_index.get(unit.name.as_str()).and_then(|at| old.units.get(*at)).filter(|unit| !is_builtin(unit));
-        before.map_or_else(|| without_keys(unit, ReloadEffect::Added), |before| between(old, before, new, unit))
+        match old_index.get(unit.name.as_str()).and_then(|at| old.units.get(*at)) {
+            Some(before) if !is_builtin(&before) => between(old, before, new, unit),
+            _ => without_keys(unit, ReloadEffect::Added),
+        }
     });
     let gone = old.units.iter().filter(|unit| !is_builtin(unit) && !new_index.contains_key(unit.name.as_str()));
     kept.chain(gone.map(|unit| without_keys(unit, ReloadEffect::Removed))).collect()
@@ -167,9 +168,11 @@ fn compare(found: &mut Difference, old_table: &Table, old: &Unit, new_table: &Ta
     found.compare("stop", InPlace, stop, &new.stop);
     found.compare("finish", InPlace, finish, &new.finish);
 
+    // A job that gains or loses the key changes even if `kill` has its default value: see `Unit::keeps_tasks`.
     let ends_tasks = |is_job: bool, keeps_tasks: bool| is_job && !keeps_tasks;
+    let old_kill = (kill, ends_tasks(schedule.is_some(), *keeps_tasks));
     let new_kill = (&new.kill, ends_tasks(new.schedule.is_some(), new.keeps_tasks));
-    found.compare("kill", InPlace, &(kill, ends_tasks(schedule.is_some(), *keeps_tasks)), &new_kill);
+    found.compare("kill", InPlace, &old_kill, &new_kill);
     found.compare("notify-from", InPlace, notify_from, &new.notify_from);
     found.compare("watchdog", Restart, watchdog, &new.watchdog);
     found.compare("env", Restart, env, &new.env);

@@ -144,7 +144,7 @@ impl Unit {
             success_exit: None,
             start_timeout: None,
             stop_timeout: DEFAULT_STOP_TIMEOUT,
-            stop_signal: Signal(15),
+            stop_signal: Signal::TERM,
             reload_signal: None,
             stop: None,
             finish: None,
@@ -253,8 +253,8 @@ pub enum ExitRule {
 /// The default of `stop-timeout`.
 pub const DEFAULT_STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The signals that count as a clean exit of a service, as in systemd: TERM, INT, HUP and PIPE.
-pub const CLEAN_EXIT_SIGNALS: [Signal; 4] = [Signal(15), Signal(2), Signal(1), Signal(13)];
+/// The signals that count as a clean exit of a service, as in systemd.
+pub const CLEAN_EXIT_SIGNALS: [Signal; 4] = [Signal::TERM, Signal(libc::SIGINT), Signal::HUP, Signal(libc::SIGPIPE)];
 
 /// `when`: conditions. All that are given must hold.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
