@@ -326,7 +326,11 @@ pub(crate) fn parse(arguments: Vec<OsString>) -> Result<Invocation<Command>, Str
 /// Recognises `status [UNIT...]` without options. Container engines run it every few seconds, and clap would add a
 /// sixth to its page faults.
 fn health_check(arguments: &[OsString]) -> Option<Command> {
-    let (_, names) = arguments.split_first().filter(|(command, _)| *command == "status")?;
+    let (command, names) = arguments.split_first()?;
+    if command != "status" {
+        return None;
+    }
+
     let unit =
         |name: &OsString| name.to_str().filter(|name| !name.starts_with('-') && is_valid_name(name)).map(str::to_owned);
     let units = names.iter().map(unit).collect::<Option<_>>()?;

@@ -52,7 +52,8 @@ pub(super) fn run(arguments: Vec<OsString>, build: &str) -> Result<u8, Error> {
         Command::Restart(args) => send_request(Operation::Restart, args),
         Command::Reload { plan: true, to, .. } => reload::print_plan(&to.target, record::renew(&to.target, false)?),
         Command::Reload { units, to, .. } if units.is_empty() => {
-            record::renew(&to.target, true).and_then(|_| reload::reload(&to.target))
+            record::renew(&to.target, true)?;
+            reload::reload(&to.target)
         }
         Command::Reload { units, wait, to, .. } => send_request(Operation::Reload, RequestArgs { units, wait, to }),
         Command::Reexec { wait, to } => reexec::reexec(&to.target, wait.unwrap_or(reexec::DEFAULT_TIMEOUT)),

@@ -21,15 +21,19 @@ pub(crate) fn script(shell: Shell) -> String {
         Shell::Fish => generated + &FISH.replace("COMMANDS", &commands.join(" ")),
         Shell::Zsh => {
             let operand = format!("'*::{UNITS} ");
-            let line = |line: &str| match line {
-                // The function must be defined before the script's last lines call `_initctl`.
-                "#compdef initctl" => format!("{line}\n{ZSH}"),
-                _ if line.starts_with(&operand) => "'*:unit:_initctl_units' \\\n".to_owned(),
-                // `=-` tells zsh that the value is never the next word, which is a unit.
-                _ => line.replace("--wait=[", "--wait=-[") + "\n",
-            };
-            generated.lines().map(line).collect()
+            generated.lines().map(|line| zsh_line(line, &operand)).collect()
         }
+    }
+}
+
+/// Adapts a line of the generated script. `operand` is the start of a line that completes units.
+fn zsh_line(line: &str, operand: &str) -> String {
+    match line {
+        // The function must be defined before the script's last lines call `_initctl`.
+        "#compdef initctl" => format!("{line}\n{ZSH}"),
+        _ if line.starts_with(operand) => "'*:unit:_initctl_units' \\\n".to_owned(),
+        // `=-` tells zsh that the value is never the next word, which is a unit.
+        _ => line.replace("--wait=[", "--wait=-[") + "\n",
     }
 }
 

@@ -145,7 +145,7 @@ mod tests {
             "line 3 has ${PORT:-80} in it, which nothing expands; write the whole value",
         ];
         assert_eq!(found.warnings, warnings.map(str::to_owned).to_vec());
-        assert_eq!(found.mistakes, vec![]);
+        assert_eq!(found.mistakes, Vec::<String>::new());
     }
 
     #[test]

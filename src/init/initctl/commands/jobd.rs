@@ -124,14 +124,15 @@ struct Daemon {
 }
 
 impl Daemon {
-    /// Follows `status`, and starts the jobs that are due, unless `document` is `None`. Returns the time of the next job.
+    /// Updates the jobs from `status`, and starts those that are due, unless `document` is `None`. Returns the time of
+    /// the next job.
     fn handle(&mut self, status: &Status, document: Option<&Document>) -> Option<i64> {
         let now = now_by_every_clock();
         if now < MIN_UNIX_SECONDS {
             return Some(MIN_UNIX_SECONDS);
         }
         let mut zones = Zones::of_environment(Path::new("/"));
-        self.log_news(status, &mut zones, now);
+        self.log_zones_and_failures(status, &mut zones, now);
         self.jobs.follow(known_jobs(status, &self.ignoring_sigterm), now, now - uptime_secs(status), &self.stored);
         let offset = |zone: Option<&str>, at| zones.offset(zone, at);
         // No job starts during a shutdown.
@@ -179,7 +180,7 @@ impl Daemon {
     }
 
     /// Loads the time zones. Logs those that are unknown, and the next time of each job that has failed.
-    fn log_news(&mut self, status: &Status, zones: &mut Zones, now: i64) {
+    fn log_zones_and_failures(&mut self, status: &Status, zones: &mut Zones, now: i64) {
         let mut zone_warnings = BTreeSet::new();
         let mut failed = BTreeSet::new();
 
@@ -187,7 +188,7 @@ impl Daemon {
             let (Some(schedule), zone) = (unit.schedule.as_deref(), unit.time_zone.as_deref()) else { continue };
             zone_warnings.extend(zones.warning(&unit.name, schedule, zone));
             if unit.state == UnitState::Failed && unit.gave_up.is_none() && status.goal.is_none() {
-                let run = (unit.name.clone(), starts(unit));
+                let run = (unit.name.clone(), start_count(unit));
                 if !self.failed.contains(&run)
                     && let Some(next) = zones.next_start(schedule, zone, now)
                 {
@@ -265,7 +266,7 @@ fn uptime_secs(status: &Status) -> i64 {
 }
 
 /// The number of times that `unit` has started.
-fn starts(unit: &UnitStatus) -> u32 {
+fn start_count(unit: &UnitStatus) -> u32 {
     if unit.last_start.is_some() { unit.restarts.saturating_add(1) } else { 0 }
 }
 
@@ -285,7 +286,7 @@ fn known_jobs(status: &Status, ignoring_sigterm: &BTreeSet<String>) -> Vec<JobSp
             schedule: unit.schedule.clone()?,
             zone: unit.time_zone.clone(),
             run,
-            starts: starts(unit),
+            starts: start_count(unit),
             catch_up: unit.catch_up == Some(true),
             started: unit.last_start.map(seconds),
             since: seconds(unit.since),
@@ -338,7 +339,8 @@ fn now_by_every_clock() -> i64 {
     loop {
         let now = now();
         let coarse = nix::time::clock_gettime(nix::time::ClockId::CLOCK_REALTIME_COARSE);
-        if !coarse.is_ok_and(|coarse| coarse.tv_sec() == now - 1) {
+        let is_behind = coarse.is_ok_and(|coarse| coarse.tv_sec() == now - 1);
+        if !is_behind {
             return now;
         }
         std::thread::sleep(Duration::from_millis(1));
@@ -353,8 +355,12 @@ fn seconds(millis: u64) -> i64 {
 /// Reads [`STATE_PATH`]. Returns an empty map if the file cannot be read.
 fn load_state() -> BTreeMap<String, i64> {
     let text = fs::read_to_string(STATE_PATH).unwrap_or_default();
-    let line = |line: &str| line.split_once(' ').and_then(|(name, time)| Some((name.to_owned(), time.parse().ok()?)));
-    text.lines().filter_map(line).collect()
+    text.lines().filter_map(parse_state_line).collect()
+}
+
+fn parse_state_line(line: &str) -> Option<(String, i64)> {
+    let (name, time) = line.split_once(' ')?;
+    Some((name.to_owned(), time.parse().ok()?))
 }
 
 /// Replaces [`STATE_PATH`] atomically.
@@ -367,7 +373,8 @@ fn store_state(handled: &BTreeMap<String, i64>) -> io::Result<()> {
     // An earlier container may have left this file under another uid.
     let _ = fs::remove_file(&new);
     let mut file = File::create(&new)?;
-    file.write_all(handled.iter().map(|(name, time)| format!("{name} {time}\n")).collect::<String>().as_bytes())?;
+    let text: String = handled.iter().map(|(name, time)| format!("{name} {time}\n")).collect();
+    file.write_all(text.as_bytes())?;
     // After a power cut the renamed file could be empty otherwise.
     file.sync_all()?;
     fs::rename(new, path)

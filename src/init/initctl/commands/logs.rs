@@ -247,7 +247,7 @@ impl Printer {
     /// Prints the lines of the previous process of each unit.
     fn previous(&mut self) -> Result<(), Error> {
         let count = self.options.count;
-        let starts = previous_logs::starts(&self.options.target, &self.options.names)?;
+        let starts = previous_logs::last_starts(&self.options.target, &self.options.names)?;
         let path = self.files.index();
         let watch = self.watch().map_err(|errno| self.unable(&errno.into()))?;
 
@@ -333,9 +333,16 @@ impl Printer {
 
         let mut wait = Wait::default();
         let output_pipe = stdout_pipe();
-        watch.descriptor().into_iter().for_each(|fd| wait.add(fd));
+        if let Some(fd) = watch.descriptor() {
+            wait.add(fd);
+        }
         let pidfd = self.pidfd.as_ref().map(|pidfd| pidfd.as_fd().as_raw_fd());
-        pidfd.into_iter().chain(output_pipe).for_each(|other| wait.add(other));
+        if let Some(fd) = pidfd {
+            wait.add(fd);
+        }
+        if let Some(fd) = output_pipe {
+            wait.add(fd);
+        }
         wait.sleep(watch.poll_interval()).map_err(|errno| self.unable(&errno.into()))?;
 
         if output_pipe.is_some_and(|out| wait.ready(out)) {
@@ -413,11 +420,14 @@ impl Printer {
 /// status document.
 pub(crate) fn resolve_name(typed: &str, known: &[String], target: &Target) -> Option<String> {
     let name_only = if typed == "init.scope" { "init" } else { strip_service_suffix(typed) };
-    let kept = [typed, name_only].into_iter().find(|name| known.iter().any(|known| known == name));
-    kept.map(str::to_owned).or_else(|| {
-        let parsed = Document::open(target).and_then(|document| document.read()).ok()?;
-        systemd::find_unit(&parsed.status, typed).map(|unit| unit.name.clone())
-    })
+    for name in [typed, name_only] {
+        if known.iter().any(|logged| logged == name) {
+            return Some(name.to_owned());
+        }
+    }
+
+    let parsed = Document::open(target).and_then(|document| document.read()).ok()?;
+    systemd::find_unit(&parsed.status, typed).map(|unit| unit.name.clone())
 }
 
 /// Replaces each pattern in `typed` by the matching logs and units. A pattern without a match stays, and is reported

@@ -40,21 +40,21 @@ pub(crate) struct LastStart {
 }
 
 /// Finds the last start of each of `units`.
-pub(crate) fn starts(target: &Target, units: &[String]) -> Result<Vec<LastStart>, Error> {
+pub(crate) fn last_starts(target: &Target, units: &[String]) -> Result<Vec<LastStart>, Error> {
     let (_, parsed) = Document::latest(target)?;
-    let start = |name: &String| {
-        let unit = parsed.status.units.iter().find(|unit| unit.name == *name);
-        let unit = unit.ok_or_else(|| unknown_unit(name, &parsed.status))?;
-        let last = unit.history.iter().rev().find(|passage| passage.state == UnitState::Starting);
-        let known = last.and_then(|last| {
-            Some(LastStart { stamp: last_start(&unit.history)?, booted: since_boot(&parsed.status, last.at) })
-        });
-        known.ok_or_else(|| {
-            let text = format!("unable to show what {name} wrote before its last start: no start of it is known");
-            Error::new(FAILURE, format!("{text}; without --previous all its lines are shown"))
-        })
-    };
-    units.iter().map(start).collect()
+    units.iter().map(|name| last_start(&parsed.status, name)).collect()
+}
+
+fn last_start(status: &Status, name: &str) -> Result<LastStart, Error> {
+    let unit = status.units.iter().find(|unit| unit.name == name).ok_or_else(|| unknown_unit(name, status))?;
+    if let Some(last) = unit.history.iter().rfind(|entry| entry.state == UnitState::Starting)
+        && let Some(stamp) = start_stamp(&unit.history)
+    {
+        return Ok(LastStart { stamp, booted: since_boot(status, last.at) });
+    }
+
+    let text = format!("unable to show what {name} wrote before its last start: no start of it is known");
+    Err(Error::new(FAILURE, format!("{text}; without --previous all its lines are shown")))
 }
 
 /// Converts the time `at` of the document to milliseconds since boot.
@@ -110,14 +110,17 @@ fn line_range(
         };
 
         let mut wait = Wait::default();
-        watch.descriptor().into_iter().for_each(|fd| wait.add(fd));
-        wait.sleep(watch.poll_interval().into_iter().chain([left]).min())?;
+        if let Some(fd) = watch.descriptor() {
+            wait.add(fd);
+        }
+        let timeout = watch.poll_interval().map_or(left, |interval| interval.min(left));
+        wait.sleep(Some(timeout))?;
     }
 }
 
 /// The timestamp, in the format of the log files, that separates the lines before the last start from those after it.
-fn last_start(history: &[HistoryEntry]) -> Option<Vec<u8>> {
-    let last = history.iter().rposition(|passage| passage.state == UnitState::Starting)?;
+fn start_stamp(history: &[HistoryEntry]) -> Option<Vec<u8>> {
+    let last = history.iter().rposition(|entry| entry.state == UnitState::Starting)?;
     let (before, after) = history.split_at(last);
     let start = after.first()?.at;
     // If the unit did not run right before this start, its earlier lines were complete when it stopped running.
@@ -141,16 +144,16 @@ fn lines_before(log_reader: &mut LogReader, end: Option<&[u8]>, count: u64) -> i
 
 #[cfg(test)]
 mod tests {
-    use super::{HistoryEntry, UnitState, last_start};
+    use super::{HistoryEntry, UnitState, start_stamp};
 
     #[test]
     fn last_lines_of_a_crash_precede_the_next_start() {
-        let passage = |at, state| HistoryEntry { at, state: UnitState::named(state).unwrap(), pid: None, why: None };
-        let history = [passage(0, "starting"), passage(10, "up"), passage(20, "starting"), passage(21, "up")];
-        let end = |history: &[HistoryEntry]| last_start(history).and_then(|stamp| String::from_utf8(stamp).ok());
+        let entry = |at, state| HistoryEntry { at, state: UnitState::named(state).unwrap(), pid: None, why: None };
+        let history = [entry(0, "starting"), entry(10, "up"), entry(20, "starting"), entry(21, "up")];
+        let end = |history: &[HistoryEntry]| start_stamp(history).and_then(|stamp| String::from_utf8(stamp).ok());
         assert_eq!(end(&history).as_deref(), Some("1970-01-01T00:00:00.025Z"));
         assert_eq!(end(&history[1..2]), None);
-        let history = [passage(10, "up"), passage(20, "backoff"), passage(270, "waiting"), passage(271, "starting")];
+        let history = [entry(10, "up"), entry(20, "backoff"), entry(270, "waiting"), entry(271, "starting")];
         assert_eq!(end(&history).as_deref(), Some("1970-01-01T00:00:00.271Z"));
     }
 }

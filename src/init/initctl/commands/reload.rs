@@ -47,7 +47,7 @@ pub(crate) fn apply(target: &Target) -> Result<Vec<Change>, Error> {
         |code, cause: String| Error::new(code, format!("unable to tell whether the unit table was reloaded: {cause}"));
 
     // A reload that was already in progress may have read the old files: wait for the next one.
-    let awaited_count = before.ended + 1 + u64::from(before.reading);
+    let awaited_count = if before.reading { before.ended + 2 } else { before.ended + 1 };
     let since = Instant::now();
     let mut resend_at = RESEND_INTERVAL;
 
@@ -103,7 +103,8 @@ fn run_applianced() -> nix::Result<WaitStatus> {
     let actions = PosixSpawnFileActions::init()?;
     let attributes = PosixSpawnAttr::init()?;
     let arguments = [c"applianced", c"config", c"units"];
-    waitpid(posix_spawn(c"/usr/bin/applianced", &actions, &attributes, &arguments, &[c"PATH=/usr/bin"])?, None)
+    let child = posix_spawn(c"/usr/bin/applianced", &actions, &attributes, &arguments, &[c"PATH=/usr/bin"])?;
+    waitpid(child, None)
 }
 
 /// The changes of a reload. If it has failed, prints the mistakes.

@@ -51,7 +51,8 @@ pub(crate) fn run(options: &UnitRequest) -> Result<u8, Error> {
 /// Requests the shutdown `name`: `reboot`, `halt`, or any other name for `poweroff`. Returns the exit code.
 pub(crate) fn shut_down(name: &str, target: &Target) -> Result<u8, Error> {
     let document = Document::open(target);
-    let pid = document.as_ref().ok().and_then(Document::pid).or(target.pid).unwrap_or(1);
+    let documented_pid = document.as_ref().ok().and_then(Document::pid);
+    let pid = documented_pid.or(target.pid).unwrap_or(1);
     let unable = |code, cause: &str| {
         Error::new(code, format!("unable to ask process {pid} for a shutdown: {cause}; nothing was changed"))
     };
@@ -237,13 +238,16 @@ fn stayed_done(operation: Operation, unit: &str, before: &Status, now: &Status) 
         && restarts_if_done(before).is_some_and(|restarts| restarts_if_done(now) == Some(restarts))
 }
 
-/// Whether PID 1 has accepted the request for `unit`, and the start or the `stop` command has failed.
-fn failed_after_accept(operation: Operation, status: &Status, unit: &str) -> bool {
-    let known = status.units.iter().find(|known| known.name == unit);
-    known.filter(|unit| unit.refusal.is_none()).is_some_and(|unit| match unit.state {
+/// Whether PID 1 has accepted the request for the unit `name`, and the start or the `stop` command has failed.
+fn failed_after_accept(operation: Operation, status: &Status, name: &str) -> bool {
+    let Some(unit) = status.units.iter().find(|unit| unit.name == name) else { return false };
+    if unit.refusal.is_some() {
+        return false;
+    }
+    match unit.state {
         UnitState::Backoff | UnitState::Failed => true,
         _ => operation == Operation::Stop && unit.off() && unit.stop_failed.is_some(),
-    })
+    }
 }
 
 /// Queues one request. If the queue is full, tries again for up to [`QUEUE_FULL_TIMEOUT`].

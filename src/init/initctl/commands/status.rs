@@ -13,7 +13,7 @@ use crate::target::Target;
 use crate::terminal::Terminal;
 use base::logging::reason;
 use base::render::columns::truncated;
-use units::control::Status;
+use units::control::{Status, UnitStatus};
 use units::unit::is_valid_name;
 
 /// The number of log lines in the details of a unit.
@@ -118,19 +118,22 @@ impl StatusOptions {
 /// The details of the selected units, each with its last log lines.
 fn details(status: &Status, options: &StatusOptions, terminal: &Terminal) -> String {
     let units = options.units.iter().filter_map(|name| status.units.iter().find(|unit| unit.name == *name));
-    let pages: Vec<String> = units
-        .map(|unit| {
-            let mut page = unit_detail::detail(status, unit, terminal.width, terminal.colours);
-            let lines = log_reader::tail(&options.target, &unit.name, DETAIL_LOG_LINES, status.started);
-            if !lines.is_empty() {
-                page.push_str("  log\n");
-            }
-            let width = terminal.width.saturating_sub(4);
-            lines.iter().for_each(|line| page.push_str(&format!("    {}\n", truncated(line, width))));
-            page
-        })
-        .collect();
+    let pages: Vec<String> = units.map(|unit| unit_page(status, unit, &options.target, terminal)).collect();
     pages.join("\n")
+}
+
+fn unit_page(status: &Status, unit: &UnitStatus, target: &Target, terminal: &Terminal) -> String {
+    let mut page = unit_detail::detail(status, unit, terminal.width, terminal.colours);
+
+    let lines = log_reader::tail(target, &unit.name, DETAIL_LOG_LINES, status.started);
+    if !lines.is_empty() {
+        page.push_str("  log\n");
+    }
+    let width = terminal.width.saturating_sub(4);
+    for line in &lines {
+        page.push_str(&format!("    {}\n", truncated(line, width)));
+    }
+    page
 }
 
 /// The status with only the units `names`; with all units if there are no names.

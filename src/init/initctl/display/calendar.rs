@@ -46,17 +46,6 @@ pub fn format_time(millis: u64) -> String {
 
 /// Formats a duration in milliseconds in its two largest units: `5min 3s`, `1 day 2h`.
 pub fn format_duration(millis: u64) -> String {
-    let long = |count: u64, name: &str| format!("{count} {name}{}", if count == 1 { "" } else { "s" });
-    let format_count = |count: u64, unit: u64| match unit {
-        YEAR_MS => long(count, "year"),
-        MONTH_MS => long(count, "month"),
-        WEEK_MS => long(count, "week"),
-        DAY_MS => long(count, "day"),
-        HOUR_MS => format!("{count}h"),
-        MINUTE_MS => format!("{count}min"),
-        _ => format!("{count}s"),
-    };
-
     let (large_unit, small_unit) = match millis {
         YEAR_MS.. => (YEAR_MS, MONTH_MS),
         MONTH_MS.. => (MONTH_MS, DAY_MS),
@@ -71,6 +60,20 @@ pub fn format_duration(millis: u64) -> String {
     match millis % large_unit / small_unit {
         0 => first,
         count => format!("{first} {}", format_count(count, small_unit)),
+    }
+}
+
+/// Formats `count` times the `unit`, which is a length in milliseconds.
+fn format_count(count: u64, unit: u64) -> String {
+    let long = |count: u64, name: &str| format!("{count} {name}{}", if count == 1 { "" } else { "s" });
+    match unit {
+        YEAR_MS => long(count, "year"),
+        MONTH_MS => long(count, "month"),
+        WEEK_MS => long(count, "week"),
+        DAY_MS => long(count, "day"),
+        HOUR_MS => format!("{count}h"),
+        MINUTE_MS => format!("{count}min"),
+        _ => format!("{count}s"),
     }
 }
 
@@ -117,12 +120,12 @@ fn parse_date_time(text: &str, midnight: u64) -> Option<u64> {
         None => (parse_date(bare)?.checked_mul(DAY_MS)?, 0),
     };
 
-    let is_that_weekday = |word: &str| {
+    if let Some(word) = named {
         let name = weekday(day / DAY_MS);
-        word.eq_ignore_ascii_case(name) || name.get(..3).is_some_and(|short| word.eq_ignore_ascii_case(short))
-    };
-    if !named.is_none_or(is_that_weekday) {
-        return None;
+        let is_abbreviation = name.get(..3).is_some_and(|short| word.eq_ignore_ascii_case(short));
+        if !is_abbreviation && !word.eq_ignore_ascii_case(name) {
+            return None;
+        }
     }
 
     day.checked_add(time)
@@ -288,12 +291,11 @@ mod tests {
             "Tue 2026-11-23",
             "@",
             "@x",
-            "2026-11-23 ",
             "99999999999999999999y ago",
             "2026-11-23 noon",
         ] {
-            let expected = (text == "2026-11-23 ").then_some(midnight);
-            assert_eq!(parse(text, NOW_MS), expected, "{text}");
+            assert_eq!(parse(text, NOW_MS), None, "{text}");
         }
+        assert_eq!(parse("2026-11-23 ", NOW_MS), Some(midnight));
     }
 }

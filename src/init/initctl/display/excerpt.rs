@@ -10,10 +10,10 @@ use units::unit::parser::value::Value;
 pub fn excerpt(text: &str, name: &str) -> Option<String> {
     let (root, _) = DeTable::parse_recoverable(text);
     let starts = line_starts(text);
-    let line = |byte: usize| starts.partition_point(|start| *start <= byte).saturating_sub(1);
+    let line_of = |byte: usize| starts.partition_point(|start| *start <= byte).saturating_sub(1);
     let lines: Vec<&str> = text.lines().collect();
 
-    let mut found: Vec<LineOwner> = vec![LineOwner::None; starts.len()];
+    let mut owners: Vec<LineOwner> = vec![LineOwner::None; starts.len()];
     // The lines with `[unit]` alone, above keys that define the unit.
     let mut headers = Vec::new();
     for (key, value) in root.get_ref() {
@@ -22,20 +22,22 @@ pub fn excerpt(text: &str, name: &str) -> Option<String> {
             let is_requested = key.get_ref() == "unit" && unit.get_ref() == name;
             let owner = if is_requested { LineOwner::Requested } else { LineOwner::Other };
             let mut add = |start: usize, end: usize| {
-                let last = line(end.saturating_sub(1).max(start));
-                found.iter_mut().take(last + 1).skip(line(start)).for_each(|line| *line = (*line).max(owner));
+                let last = line_of(end.saturating_sub(1).max(start));
+                for known in owners.iter_mut().take(last + 1).skip(line_of(start)) {
+                    *known = owner.max(*known);
+                }
             };
             add(unit.span().start, unit.span().end);
             spans(value, &mut add);
             let is_header = |at: usize| lines.get(at).is_some_and(|line| line.trim_start().starts_with('['));
-            if is_requested && !is_header(line(unit.span().start)) {
-                headers.push(line(key.span().start));
+            if is_requested && !is_header(line_of(unit.span().start)) {
+                headers.push(line_of(key.span().start));
             }
         }
     }
 
     for header in headers {
-        if let Some(owner @ LineOwner::None) = found.get_mut(header) {
+        if let Some(owner @ LineOwner::None) = owners.get_mut(header) {
             *owner = LineOwner::Requested;
         }
     }
@@ -45,7 +47,7 @@ pub fn excerpt(text: &str, name: &str) -> Option<String> {
     let mut before = None;
     // The comments and empty lines since the last line that belongs to any unit.
     let mut between: Vec<&str> = Vec::new();
-    for (text, owner) in lines.iter().zip(found) {
+    for (text, owner) in lines.iter().zip(owners) {
         let bare = matches!(text.trim_start().as_bytes(), [] | [b'#', ..]);
         match owner {
             LineOwner::None if bare => between.push(text),

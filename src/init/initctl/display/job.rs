@@ -14,17 +14,17 @@ pub fn cells(status: &Status, unit: &UnitStatus) -> [String; 6] {
         return row;
     }
     let span = |from: u64, to: u64| short(Duration::from_secs(to.saturating_sub(from) / 1000));
-    let runs = matches!(unit.state, UnitState::Starting | UnitState::Stopping);
-    let last_start = if runs { None } else { unit.last_start };
+    let is_running = matches!(unit.state, UnitState::Starting | UnitState::Stopping);
+    let last_start = if is_running { None } else { unit.last_start };
     let last = last_start.map(|start| {
         let ended = unit.last_exit.map_or_else(String::new, |exit| format!(": {}", exit.notation()));
         format!("ran {} ago{ended}", span(start, status.written))
     });
     let next = unit.next_start.map(|next| format!("next in {}", span(status.written, next)));
-    let why = if runs { None } else { unit.why.as_deref().map(printable) };
+    let why = if is_running { None } else { unit.why.as_deref().map(printable) };
     let parts: Vec<String> = [why, last, next].into_iter().flatten().collect();
-    let [.., why] = &mut row;
-    *why = parts.join("; ");
+    let [.., why_cell] = &mut row;
+    *why_cell = parts.join("; ");
     row
 }
 

@@ -16,9 +16,9 @@ pub(super) fn check(draft: &Draft, drafts: &[Draft], found: &mut Vec<RawDiagnost
     let unit = &draft.unit;
     let name = &unit.name;
     for need in draft.needs.iter().filter(|need| !need.optional && unit.starts_automatically()) {
-        let job = drafts.iter().map(|other| &other.unit).find(|job| job.name == need.name);
-        if job.is_some_and(|job| job.enabled && !job.starts_automatically()) {
-            let job = &need.name;
+        let job = &need.name;
+        let needed = drafts.iter().map(|other| &other.unit).find(|other| other.name == *job);
+        if needed.is_some_and(|needed| needed.enabled && !needed.starts_automatically()) {
             found.push(RawDiagnostic {
                 position: need.position,
                 text: format!(

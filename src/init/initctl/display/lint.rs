@@ -101,7 +101,8 @@ fn check_shell_syntax(draft: &Draft, found: &mut Vec<RawDiagnostic>) {
         });
     }
 
-    for (variable, env_name) in env.iter().filter_map(|(env_name, value)| Some((variable(value)?, env_name))) {
+    for (env_name, value) in env {
+        let Some(variable) = variable(value) else { continue };
         let text = format!("env of unit {name} has {variable} in the value of {env_name}, and nothing expands it");
         found.push(RawDiagnostic {
             position: position("env"),
@@ -115,11 +116,12 @@ fn check_shell_syntax(draft: &Draft, found: &mut Vec<RawDiagnostic>) {
 fn check_placeholders(draft: &Draft, found: &mut Vec<RawDiagnostic>) {
     let Unit { name, env, attributes, when, time_zone, .. } = &draft.unit;
     let mut warn = |key: &str, placeholder: Option<&str>| {
-        found.extend(placeholder.map(|placeholder| RawDiagnostic {
+        let Some(placeholder) = placeholder else { return };
+        found.push(RawDiagnostic {
             position: draft.key_positions.get(key).copied().unwrap_or(draft.name_position),
             text: format!("{key} of unit {name} has {placeholder} in it, and nothing expands it"),
             suggestion: Some("write the value itself".to_owned()),
-        }));
+        });
     };
 
     for (key, _, command) in commands(&draft.unit) {
@@ -141,8 +143,13 @@ fn check_placeholders(draft: &Draft, found: &mut Vec<RawDiagnostic>) {
         ("when", when.path.iter().chain(&when.program).chain(&wanted).collect()),
     ];
     for (key, texts) in values {
-        warn(key, texts.iter().find_map(|text| variable(text).or_else(|| braced(text)).or_else(|| expansion(text))));
+        warn(key, texts.iter().find_map(|text| any_placeholder(text)));
     }
+}
+
+/// A variable of a shell in `text`, or else an expansion of supervisord.
+fn any_placeholder(text: &str) -> Option<&str> {
+    variable(text).or_else(|| braced(text)).or_else(|| expansion(text))
 }
 
 /// The users or groups that are given by name.
@@ -265,14 +272,20 @@ fn operator(argv: &[String]) -> Option<&str> {
 /// shell.
 fn script(argv: &[String]) -> String {
     let has_separator = argv.iter().any(|word| SEPARATORS.contains(&word.as_str()));
-    let exec = (!has_separator && argv.first().is_some_and(|first| is_program(first))).then(|| "exec".to_owned());
+    let mut words = Vec::with_capacity(argv.len() + 1);
+    if !has_separator && argv.first().is_some_and(|first| is_program(first)) {
+        words.push("exec".to_owned());
+    }
+
     let assignments = argv.iter().take_while(|word| word.contains('=')).count();
-    let words = argv.iter().enumerate().map(|(at, word)| match word.split_once('=') {
-        Some((name, value)) if at < assignments => format!("{}={}", quoted(name), quoted(value)),
-        _ if SEPARATORS.contains(&word.as_str()) || REDIRECTIONS.contains(&word.as_str()) => word.clone(),
-        _ => quoted(word),
-    });
-    exec.into_iter().chain(words).collect::<Vec<_>>().join(" ")
+    for (at, word) in argv.iter().enumerate() {
+        words.push(match word.split_once('=') {
+            Some((name, value)) if at < assignments => format!("{}={}", quoted(name), quoted(value)),
+            _ if SEPARATORS.contains(&word.as_str()) || REDIRECTIONS.contains(&word.as_str()) => word.clone(),
+            _ => quoted(word),
+        });
+    }
+    words.join(" ")
 }
 
 /// Quotes `word` for a shell. Variables in it are still expanded.

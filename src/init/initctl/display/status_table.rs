@@ -40,12 +40,12 @@ pub fn fitted_to_height(status: &Status, limit: usize, rows: usize, colours: boo
 
     let mut text = header(&columns, limit);
     for (index, unit) in status.units.iter().enumerate().filter(|(index, _)| !hidden.contains(index)) {
-        let cells = columns.iter().map(|column| {
-            let cell = truncated(column.cells.get(index).map_or("", String::as_str), column.width);
-            (padded(&cell, column.width), column.header == STATE && colours)
-        });
-        let line: Vec<String> =
-            cells.map(|(cell, state)| if state { coloured(&cell, unit.state) } else { cell }).collect();
+        let mut line = Vec::with_capacity(columns.len());
+        for column in &columns {
+            let content = column.cells.get(index).map_or("", String::as_str);
+            let cell = padded(&truncated(content, column.width), column.width);
+            line.push(if colours && column.header == STATE { coloured(&cell, unit.state) } else { cell });
+        }
         text.push_str(line.join(&" ".repeat(GAP_COLUMNS)).trim_end());
         text.push('\n');
     }
@@ -64,7 +64,8 @@ fn hidden(status: &Status, available: usize) -> BTreeSet<usize> {
     }
     let is_well = |index: &usize| status.units.get(*index).is_some_and(|unit| unit.settled() || unit.off());
     let (well, others): (Vec<usize>, Vec<usize>) = (0..status.units.len()).rev().partition(is_well);
-    well.into_iter().chain(others).take(status.units.len() - available.saturating_sub(1)).collect()
+    let shown_count = available.saturating_sub(1);
+    well.into_iter().chain(others).take(status.units.len() - shown_count).collect()
 }
 
 /// The columns of the table with all units, in their full width.
@@ -109,7 +110,8 @@ fn fit(mut columns: Vec<Column>, limit: usize) -> Vec<Column> {
 
     if name + why > available {
         // WHY gets what UNIT leaves, but at least half of the space.
-        let why = why.min(available.saturating_sub(name).max(available / 2));
+        let room_for_why = available.saturating_sub(name).max(available / 2);
+        let why = why.min(room_for_why);
         for column in &mut columns {
             match column.header {
                 NAME => column.width = name.min(available - why),

@@ -30,7 +30,9 @@ pub fn detail(status: &Status, unit: &UnitStatus, limit: usize, colours: bool) -
 
     let elapsed = short(Duration::from_millis(status.written.saturating_sub(unit.since)));
     page.text.push_str(&format!("{}: {shown_state} for {elapsed}\n", printable(&unit.name)));
-    page.optional_line("description", Some(unit.description.as_str()).filter(|text| !text.is_empty()));
+    if !unit.description.is_empty() {
+        page.line("description", &unit.description);
+    }
     page.line("since", &timestamp(unit.since));
     page.optional_line("why", unit.why.as_deref());
     let until = unit.until.filter(|until| *until > status.written);

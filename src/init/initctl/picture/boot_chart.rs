@@ -208,7 +208,7 @@ impl UnitBoot<'_> {
 fn fails(unit: &UnitStatus, now: u64) -> bool {
     let recovered = u64::try_from(RECOVERED_AFTER.as_millis()).unwrap_or(u64::MAX);
     use UnitState::{Backoff, Done, Failed, Off, Skipped, Starting, Stopping, Stuck, Up, Waiting};
-    let states: Vec<UnitState> = unit.history.iter().map(|passage| passage.state).collect();
+    let states: Vec<UnitState> = unit.history.iter().map(|entry| entry.state).collect();
     // A requested restart has a `stopping` between the two starts.
     let has_restarted_itself = states.windows(2).any(|pair| matches!(pair, [Up | Starting, Starting] | [Backoff, _]));
     match unit.state {
@@ -253,12 +253,11 @@ mod tests {
 
     #[test]
     fn a_unit_counts_as_failing_while_it_is_down_or_has_just_crashed() {
-        let passage =
-            |state: &&str| HistoryEntry { state: UnitState::named(state).unwrap(), ..HistoryEntry::default() };
+        let entry = |state: &&str| HistoryEntry { state: UnitState::named(state).unwrap(), ..HistoryEntry::default() };
         let unit = |history: &[&str]| UnitStatus {
             state: UnitState::named(history.last().unwrap()).unwrap(),
             since: 100_000,
-            history: history.iter().map(passage).collect(),
+            history: history.iter().map(entry).collect(),
             ..UnitStatus::default()
         };
 

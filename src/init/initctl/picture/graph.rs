@@ -3,7 +3,7 @@
 use crate::display::health::Health;
 use base::text::printable;
 use units::control::{Status, UnitStatus};
-use units::unit::{Table, Unit, UnitId, UnitState};
+use units::unit::{Table, Unit, UnitState};
 
 /// The units, in the order of the table.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -56,48 +56,48 @@ impl EdgeKind {
     }
 }
 
+impl Node {
+    fn of_status(status: &Status, unit: &UnitStatus) -> Node {
+        let index_of = |name: &str| status.units.iter().position(|other| other.name == name);
+        let mut edges = Vec::new();
+        for need in &unit.needs {
+            let name = need.strip_suffix('?').unwrap_or(need);
+            let Some(to) = index_of(name) else { continue };
+            edges.push(Edge { to, kind: EdgeKind::Needs { optional: need.ends_with('?') } });
+        }
+        for (names, kind) in [(&unit.binds, EdgeKind::Binds), (&unit.wants, EdgeKind::Wants)] {
+            for name in names {
+                let Some(to) = index_of(name) else { continue };
+                edges.push(Edge { to, kind });
+            }
+        }
+
+        let parts = [unit.description.as_str(), unit.why.as_deref().unwrap_or_default()];
+        let note: Vec<&str> = parts.into_iter().filter(|part| !part.is_empty()).collect();
+        Node { name: unit.name.clone(), state: Some(unit.state), note: note.join("; "), edges }
+    }
+
+    fn of_unit(unit: &Unit) -> Node {
+        let mut edges = Vec::new();
+        for need in &unit.needs {
+            edges.push(Edge { to: need.unit.index(), kind: EdgeKind::Needs { optional: need.optional } });
+        }
+        for (ids, kind) in [(&unit.binds, EdgeKind::Binds), (&unit.wants, EdgeKind::Wants)] {
+            edges.extend(ids.iter().map(|id| Edge { to: id.index(), kind }));
+        }
+
+        let state = if unit.enabled { None } else { Some(UnitState::Off) };
+        Node { name: unit.name.clone(), state, note: unit.description.clone(), edges }
+    }
+}
+
 impl Graph {
     pub fn of_status(status: &Status) -> Graph {
-        let index_of = |name: &str| status.units.iter().position(|unit| unit.name == name);
-        let node = |unit: &UnitStatus| {
-            let needs = unit.needs.iter().filter_map(|name| {
-                let bare = name.strip_suffix('?');
-                let kind = EdgeKind::Needs { optional: bare.is_some() };
-                Some(Edge { to: index_of(bare.unwrap_or(name))?, kind })
-            });
-
-            let of = |names: &[String], kind| -> Vec<Edge> {
-                names.iter().filter_map(|name| Some(Edge { to: index_of(name)?, kind })).collect()
-            };
-
-            let note = [Some(unit.description.as_str()), unit.why.as_deref()];
-            let note: Vec<&str> = note.into_iter().flatten().filter(|part| !part.is_empty()).collect();
-            Node {
-                name: unit.name.clone(),
-                state: Some(unit.state),
-                note: note.join("; "),
-                edges: needs.chain(of(&unit.binds, EdgeKind::Binds)).chain(of(&unit.wants, EdgeKind::Wants)).collect(),
-            }
-        };
-
-        Graph { nodes: status.units.iter().map(node).collect() }
+        Graph { nodes: status.units.iter().map(|unit| Node::of_status(status, unit)).collect() }
     }
 
     pub fn of_table(table: &Table) -> Graph {
-        let node = |unit: &Unit| {
-            let needs = unit.needs.iter();
-            let needs =
-                needs.map(|need| Edge { to: need.unit.index(), kind: EdgeKind::Needs { optional: need.optional } });
-            let of =
-                |ids: &[UnitId], kind| -> Vec<Edge> { ids.iter().map(|id| Edge { to: id.index(), kind }).collect() };
-            Node {
-                name: unit.name.clone(),
-                state: (!unit.enabled).then_some(UnitState::Off),
-                note: unit.description.clone(),
-                edges: needs.chain(of(&unit.binds, EdgeKind::Binds)).chain(of(&unit.wants, EdgeKind::Wants)).collect(),
-            }
-        };
-        Graph { nodes: table.units.iter().map(node).collect() }
+        Graph { nodes: table.units.iter().map(Node::of_unit).collect() }
     }
 
     /// The graph in the language of Graphviz. Each edge leads from a unit to its dependency.

@@ -9,6 +9,7 @@ use units::unit::UnitState;
 
 /// The space around the picture.
 const MARGIN_PX: f64 = 24.0;
+const MIN_WIDTH_PX: f64 = 560.0;
 const BOX_HEIGHT_PX: f64 = 40.0;
 const ROW_HEIGHT_PX: f64 = 58.0;
 const LAYER_GAP_PX: f64 = 70.0;
@@ -25,7 +26,9 @@ impl Graph {
         let layout = Layout::new(self);
         let columns = columns(self, &layout);
         let right = columns.last().map_or(MARGIN_PX, |(x, width)| x + width);
-        let width = (right + MARGIN_PX).max(560.0).max(text_width(title, FONT_SIZE_PX) + 2.0 * MARGIN_PX);
+        let title_width = text_width(title, FONT_SIZE_PX) + 2.0 * MARGIN_PX;
+        let content_width = title_width.max(right + MARGIN_PX);
+        let width = content_width.max(MIN_WIDTH_PX);
         let height =
             2.0 * MARGIN_PX + FONT_SIZE_PX + (layout.rows * ROW_HEIGHT_PX).max(ROW_HEIGHT_PX) + LEGEND_HEIGHT_PX;
 

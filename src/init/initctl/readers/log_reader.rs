@@ -126,7 +126,8 @@ impl LogReader {
             let at = file.stream_position()?;
             // `logd` has removed a line that did not fit on the disk, or another program has truncated the file.
             if at > length {
-                let start = at.saturating_sub(std::mem::take(&mut self.partial).len() as u64);
+                let partial = std::mem::take(&mut self.partial);
+                let start = at.saturating_sub(partial.len() as u64);
                 file.seek(SeekFrom::Start(if length < start { 0 } else { start }))?;
             }
         }
@@ -262,11 +263,10 @@ pub(crate) fn names(log_files: &LogFiles) -> io::Result<Vec<String>> {
         }
         let file = entry.file_name();
         let text = file.to_string_lossy();
-        let name = text
-            .rsplit_once(".log")
-            .filter(|(_, end)| log_files.rotation(end).is_some())
-            .map(|(name, _)| name.to_owned());
-        names.extend(name.filter(|name| !name.is_empty() && printable(name) == *name));
+        let Some((name, end)) = text.rsplit_once(".log") else { continue };
+        if log_files.rotation(end).is_some() && !name.is_empty() && printable(name) == name {
+            names.push(name.to_owned());
+        }
     }
     names.sort();
     names.dedup();
@@ -331,20 +331,21 @@ fn start_of_last(file: &File, end: u64, count: u64, seen: &mut u64) -> io::Resul
 /// escaped for a terminal. Empty if none can be read.
 pub(crate) fn tail(target: &Target, unit: &str, count: u64, started: u64) -> Vec<String> {
     let range = TimeRange { since: Some(started), until: None };
-    let read = || -> io::Result<Vec<String>> {
-        let mut log_reader = LogReader::open(&files(target), unit)?;
-        log_reader.stop_at_current_end()?;
-        log_reader.keep_last(count)?;
-        let mut lines = Vec::new();
-        while log_reader.peek()?.is_some() {
-            let mut line = Vec::new();
-            let Some(entry) = log_reader.take().filter(|entry| range.contains(&entry.time)) else { continue };
-            escape(entry.text.trim_ascii_end(), &mut line);
-            lines.push(String::from_utf8_lossy(&line).into_owned());
-        }
-        Ok(lines)
-    };
-    read().unwrap_or_default()
+    read_tail(target, unit, count, range).unwrap_or_default()
+}
+
+fn read_tail(target: &Target, unit: &str, count: u64, range: TimeRange) -> io::Result<Vec<String>> {
+    let mut log_reader = LogReader::open(&files(target), unit)?;
+    log_reader.stop_at_current_end()?;
+    log_reader.keep_last(count)?;
+    let mut lines = Vec::new();
+    while log_reader.peek()?.is_some() {
+        let mut line = Vec::new();
+        let Some(entry) = log_reader.take().filter(|entry| range.contains(&entry.time)) else { continue };
+        escape(entry.text.trim_ascii_end(), &mut line);
+        lines.push(String::from_utf8_lossy(&line).into_owned());
+    }
+    Ok(lines)
 }
 
 /// The time range of the printed lines, in milliseconds since 1970.

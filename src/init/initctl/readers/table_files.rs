@@ -53,7 +53,8 @@ fn is_table_file(directory: &Path, path: &Path, warn: &mut dyn FnMut(String)) ->
 pub(crate) fn read_files(paths: &[PathBuf]) -> base::Result<Vec<(String, String)>> {
     read_within_limit(paths, |path, limit| {
         let mut bytes = Vec::new();
-        fs::File::open(path)?.take(limit as u64 + 1).read_to_end(&mut bytes).map(|_| bytes)
+        fs::File::open(path)?.take(limit as u64 + 1).read_to_end(&mut bytes)?;
+        Ok(bytes)
     })
 }
 
@@ -63,7 +64,8 @@ fn read_within_limit(
     read: impl Fn(&Path, usize) -> io::Result<Vec<u8>>,
 ) -> base::Result<Vec<(String, String)>> {
     let mut left = MAX_TABLE_BYTES;
-    let read_one = |path: &PathBuf| {
+    let mut files = Vec::new();
+    for path in paths {
         let too_large = || format!("{}: {TOO_LARGE_MESSAGE} (is it a unit table?)", path.display());
         if fs::metadata(path).is_ok_and(|file| file.is_file() && file.len() > left as u64) {
             return Err(too_large().into());
@@ -71,9 +73,9 @@ fn read_within_limit(
         let bytes = read(path, left);
         let length = bytes.as_ref().map_or(0, Vec::len);
         left = left.checked_sub(length).ok_or_else(too_large)?;
-        decode(path, bytes)
-    };
-    paths.iter().map(read_one).collect()
+        files.push(decode(path, bytes)?);
+    }
+    Ok(files)
 }
 
 /// Like [`read_files`], for the files of a node. In a container these may be pipes: they are refused, since reading

@@ -62,10 +62,13 @@ impl Zones {
     pub fn offset(&self, name: Option<&str>, at: i64) -> i64 {
         let zone = self.loaded.iter().find(|(known, _)| known.as_deref() == name).and_then(|(_, zone)| zone.as_ref());
         let Some(zone) = zone else { return 0 };
+        if let Ok(local) = zone.find_local_time_type(at) {
+            return local.ut_offset().into();
+        }
+
         // A file of version 1 has no rule for the time after its last transition, which then stays in effect.
-        let at_last_transition =
-            || zone.find_local_time_type(zone.as_ref().transitions().last()?.unix_leap_time() - 1).ok();
-        zone.find_local_time_type(at).ok().or_else(at_last_transition).map_or(0, |local| local.ut_offset().into())
+        let Some(last) = zone.as_ref().transitions().last() else { return 0 };
+        zone.find_local_time_type(last.unix_leap_time() - 1).map_or(0, |local| local.ut_offset().into())
     }
 
     /// The first time of `schedule` after `after`, in the zone `name`.
@@ -101,11 +104,15 @@ impl Zones {
             return if exists { self.read_file(Path::new(LOCAL_TIME)) } else { Some(TimeZone::utc()) };
         };
         let name = name.strip_prefix(':').unwrap_or(name);
+        if let Some(zone) = self.read_file(&self.directory.join(name)) {
+            return Some(zone);
+        }
+        if UTC_NAMES.contains(&name) {
+            return Some(TimeZone::utc());
+        }
+
         let rule = |text: &str| TimeZoneSettings::new(&[], |_| Err("no file".into())).parse_posix_tz(text).ok();
-        self.read_file(&self.directory.join(name))
-            .or_else(|| UTC_NAMES.contains(&name).then(TimeZone::utc))
-            .or_else(|| rule(name))
-            .or_else(|| rule(&format!("{name}{DEFAULT_DST_RULE}")))
+        rule(name).or_else(|| rule(&format!("{name}{DEFAULT_DST_RULE}")))
     }
 
     /// Reads the file `path` of the node. `/etc/localtime` is mostly an absolute link, which must not leave the root of
@@ -181,7 +188,9 @@ mod tests {
 
         fs::create_dir_all(root.join("etc")).unwrap();
         assert_eq!([None, Some(""), Some("UTC"), Some(":Etc/UTC")].map(|node| offsets(node, None)), [Some([0, 0]); 4]);
-        assert!(warning("@daily").is_some_and(|text| text.contains("Asia/Tokio") && text.ends_with("tzdata")));
+        let text = warning("@daily").unwrap();
+        assert!(text.contains("Asia/Tokio"), "{text}");
+        assert!(text.ends_with("tzdata"), "{text}");
         assert_eq!(warning("every 1h"), None);
 
         std::os::unix::fs::symlink("/usr/share/zoneinfo/Far/East", root.join("etc/localtime")).unwrap();

@@ -33,9 +33,14 @@ pub(super) fn become_user(uid: u32) -> Result<(), Error> {
     let name = account::name(&users, uid).unwrap_or_default();
     let gid = account::user(&users, name).map_or(NO_GROUP, |user| user.group);
     let all: Vec<Gid> = [gid].into_iter().chain(account::groups_of(&groups, name)).map(Gid::from_raw).collect();
-    let changed = setgroups(&all).and_then(|()| setgid(Gid::from_raw(gid))).and_then(|()| setuid(Uid::from_raw(uid)));
-    changed.map_err(|errno| {
+    set_ids(uid, gid, &all).map_err(|errno| {
         let next = "run as that user, or as root with the capabilities SETUID, SETGID and KILL";
         Error::new(FAILURE, format!("unable to act as uid {uid}: {}; {next}", errno_text(errno)))
     })
+}
+
+fn set_ids(uid: u32, gid: u32, groups: &[Gid]) -> nix::Result<()> {
+    setgroups(groups)?;
+    setgid(Gid::from_raw(gid))?;
+    setuid(Uid::from_raw(uid))
 }

@@ -3,7 +3,7 @@
 
 use std::cell::Cell;
 
-use super::session::{Outcomes, Session, by_name, clear_logs, time_offset};
+use super::session::{Outcomes, STDERR_LOG, STDOUT_LOG, Session, by_name, clear_logs, time_offset};
 use super::supervisord::{USAGE, VERSION};
 use super::tail::{self, Log};
 use crate::exit_code::{FAILURE, OK};
@@ -48,7 +48,10 @@ impl Action<'_> {
             }
             ["start", names @ ..] => self.start(names)?,
             ["stop", names @ ..] => self.stop(names)?,
-            ["restart", names @ ..] => self.stop(names).and_then(|()| self.start(names))?,
+            ["restart", names @ ..] => {
+                self.stop(names)?;
+                self.start(names)?;
+            }
             ["signal"] | ["signal", _] => self.fail(FAILURE, "Error: signal requires a signal name and a process name"),
             ["signal", signal, names @ ..] => {
                 for selector in Selector::parse(names) {
@@ -68,16 +71,29 @@ impl Action<'_> {
             ["maintail", amount] => self.print_log("supervisord", session.main_log(), amount),
             ["avail"] => self.available()?,
             ["add", groups @ ..] => {
-                groups.iter().try_for_each(|group| self.report_group(group, "added", session.add(group)))?
+                for group in groups {
+                    self.report_group(group, "added", session.add(group))?;
+                }
             }
             ["remove", groups @ ..] => {
-                groups.iter().try_for_each(|group| self.report_group(group, "removed", session.remove(group)))?;
+                for group in groups {
+                    self.report_group(group, "removed", session.remove(group))?;
+                }
             }
             ["reread"] => self.reread()?,
             ["update", groups @ ..] => self.update(groups)?,
-            ["reload"] => session.reload().map(|()| self.say("Restarted supervisord"))?,
-            ["shutdown"] => session.shut_down().map(|()| self.say("Shut down"))?,
-            ["version"] => session.current().map(|_| self.say(VERSION))?,
+            ["reload"] => {
+                session.reload()?;
+                self.say("Restarted supervisord");
+            }
+            ["shutdown"] => {
+                session.shut_down()?;
+                self.say("Shut down");
+            }
+            ["version"] => {
+                session.current()?;
+                self.say(VERSION);
+            }
             _ => {
                 self.say(&format!("*** Unknown syntax: {}", words.join(" ")));
                 return Err(Code::FAILED.of("\"supervisorctl help\" lists the actions that exist here"));
@@ -100,10 +116,13 @@ impl Action<'_> {
 
     /// The programs of `selector`. An unknown name is reported with the exit `code`.
     fn select(&self, selector: Selector<'_>, code: u8) -> Vec<&Program> {
-        selector
-            .select(&self.session.record.plan)
-            .inspect_err(|line| self.fail(code, &line.to_string()))
-            .unwrap_or_default()
+        match selector.select(&self.session.record.plan) {
+            Ok(programs) => programs,
+            Err(line) => {
+                self.fail(code, &line.to_string());
+                Vec::new()
+            }
+        }
     }
 
     fn status(&self, names: &[&str]) -> Result<(), Fault> {
@@ -195,18 +214,17 @@ impl Action<'_> {
     }
 
     fn tail(&self, amount: &str, words: &[&str]) {
-        // The stream is 0 for stdout, and 1 for stderr.
         let (name, stream) = match words {
             [] => return self.fail(FAILURE, "Error: too few arguments"),
-            [name] | [name, "stdout"] => (name, 0),
-            [name, "stderr"] => (name, 1),
+            [name] | [name, "stdout"] => (name, STDOUT_LOG),
+            [name, "stderr"] => (name, STDERR_LOG),
             [_, other] => return self.fail(FAILURE, &format!("Error: bad channel '{other}'")),
             _ => return self.fail(FAILURE, "Error: too many arguments"),
         };
         let Some(program) = Selector::One(name).select(&self.session.record.plan).unwrap_or_default().pop() else {
             return self.fail(FAILURE, &format!("{name}: ERROR (no such process name)"));
         };
-        if stream == 1 && program.log_files == [None, None] && !program.has_no_log {
+        if stream == STDERR_LOG && program.log_files == [None, None] && !program.has_no_log {
             log::warn!("stdout and stderr share this log; set stderr_logfile to keep them apart");
         }
         self.print_log(name, self.session.log(program, stream), amount);

@@ -17,36 +17,36 @@ const MAX_HANDLING_TIME: Duration = Duration::from_secs(10);
 #[derive(Default)]
 pub(super) struct Causes {
     /// The exit that each listener is handling, by the listener's pid: when it got the event, and the program's status.
-    open: BTreeMap<u32, (Instant, u8)>,
+    in_progress: BTreeMap<u32, (Instant, u8)>,
     decided: Option<u8>,
 }
 
 impl Causes {
     /// Records that `listener` gets the event of an exit with `status`.
-    pub fn open(&mut self, listener: u32, status: u8) {
+    pub fn begin_handling(&mut self, listener: u32, status: u8) {
         self.expire();
-        self.open.entry(listener).or_insert((Instant::now(), status));
+        self.in_progress.entry(listener).or_insert((Instant::now(), status));
     }
 
-    pub fn is_open(&self, listener: u32) -> bool {
-        self.open.contains_key(&listener)
+    pub fn is_handling(&self, listener: u32) -> bool {
+        self.in_progress.contains_key(&listener)
     }
 
     /// Records that `listener` has handled its events without a shutdown.
-    pub fn close(&mut self, listener: u32) {
-        self.open.remove(&listener);
+    pub fn end_handling(&mut self, listener: u32) {
+        self.in_progress.remove(&listener);
     }
 
     /// The status for a shutdown that has begun. The first call decides.
     pub fn decide(&mut self) -> u8 {
         self.expire();
         *self.decided.get_or_insert_with(|| {
-            let oldest = self.open.values().min();
+            let oldest = self.in_progress.values().min();
             oldest.map_or(OK, |(_, status)| *status)
         })
     }
 
     fn expire(&mut self) {
-        self.open.retain(|_, (since, _)| since.elapsed() < MAX_HANDLING_TIME);
+        self.in_progress.retain(|_, (since, _)| since.elapsed() < MAX_HANDLING_TIME);
     }
 }

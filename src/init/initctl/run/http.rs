@@ -27,21 +27,25 @@ pub(super) type Accept = Box<dyn Fn() -> io::Result<OwnedFd> + Send>;
 
 /// Looks `host` up in `/etc/hosts`. A static program has no resolver.
 fn resolve(host: &str, port: u16) -> io::Result<SocketAddr> {
-    let from_hosts_file = || {
-        let hosts = fs::read_to_string("/etc/hosts").ok()?;
-        hosts.lines().find_map(|line| {
-            let mut words = line.split('#').next()?.split_whitespace();
-            let address = words.next()?.parse::<Ipv4Addr>().ok()?;
-            words.any(|name| name.eq_ignore_ascii_case(host)).then_some(address)
-        })
-    };
     let address = match host {
         "" => Some(Ipv4Addr::UNSPECIFIED),
         "localhost" => Some(Ipv4Addr::LOCALHOST),
-        _ => host.parse().ok().or_else(from_hosts_file),
+        _ => host.parse().ok().or_else(|| from_hosts_file(host)),
     };
     let address = address.ok_or_else(|| io::Error::other("the host is neither an IPv4 address nor in /etc/hosts"))?;
     Ok(SocketAddr::new(IpAddr::V4(address), port))
+}
+
+fn from_hosts_file(host: &str) -> Option<Ipv4Addr> {
+    let hosts = fs::read_to_string("/etc/hosts").ok()?;
+    for line in hosts.lines() {
+        let mut words = line.split('#').next()?.split_whitespace();
+        let Some(Ok(address)) = words.next().map(str::parse::<Ipv4Addr>) else { continue };
+        if words.any(|name| name.eq_ignore_ascii_case(host)) {
+            return Some(address);
+        }
+    }
+    None
 }
 
 /// Whether a client that connects to `address` reaches the server that listens on `server`. The two may differ: for
@@ -53,7 +57,8 @@ pub(super) fn leads_to(address: &Address, server: &Address) -> bool {
         (Address::Unix(path), Address::Unix(server)) => real(path).is_some_and(|path| Some(path) == real(server)),
         (Address::Tcp(host, port), Address::Tcp(server, server_port)) if port == server_port => {
             let ips = [host, server].map(|host| resolve(host, *port).map(|address| address.ip()));
-            matches!(ips, [Ok(ip), Ok(server)] if ip == server || ip.is_loopback() && server.is_unspecified())
+            let [Ok(ip), Ok(server_ip)] = ips else { return false };
+            ip == server_ip || (ip.is_loopback() && server_ip.is_unspecified())
         }
         _ => false,
     }

@@ -158,13 +158,13 @@ impl Pools {
 
     /// If the listener `pid` has handled the exit of a program, and no shutdown follows within [`SHUTDOWN_GRACE`],
     /// forgets that exit as a cause of the container's status.
-    fn settle(&self, pid: u32, keeps_running: &dyn Fn() -> bool) {
-        if !self.lock().causes.is_open(pid) || !keeps_running() {
+    fn forget_handled_exit(&self, pid: u32, keeps_running: &dyn Fn() -> bool) {
+        if !self.lock().causes.is_handling(pid) || !keeps_running() {
             return;
         }
         thread::sleep(SHUTDOWN_GRACE);
         if keeps_running() {
-            self.lock().causes.close(pid);
+            self.lock().causes.end_handling(pid);
         }
     }
 
@@ -195,7 +195,7 @@ impl Pools {
             }
             result => result,
         };
-        self.settle(pid, keeps_running);
+        self.forget_handled_exit(pid, keeps_running);
         result
     }
 
@@ -215,14 +215,14 @@ impl Pools {
             }
             // The grace period is skipped while events are queued, so that it does not delay them.
             let is_idle = || self.lock().queues.get(pool).is_none_or(|queue| queue.messages.is_empty());
-            self.settle(pid, &|| is_idle() && keeps_running());
+            self.forget_handled_exit(pid, &|| is_idle() && keeps_running());
 
             let Some(message) = self.next(pool, answers.get_ref()) else { return Ok(()) };
             if let Some(status) = message.exit_status {
-                self.lock().causes.open(pid, status);
+                self.lock().causes.begin_handling(pid, status);
             }
 
-            let outcome = events.write_all(message.text.as_bytes()).and_then(|()| is_accepted(answers));
+            let outcome = events.write_all(message.text.as_bytes()).and_then(|()| read_result(answers));
             // An event that was rejected, or not delivered, is offered again.
             if !matches!(outcome, Ok(true))
                 && let Some(queue) = self.lock().queues.get_mut(pool)
@@ -254,7 +254,7 @@ fn unexpected(text: &str, expected: &str) -> io::Error {
 }
 
 /// Reads a result. Returns whether it is `OK`.
-fn is_accepted(answers: &mut BufReader<File>) -> io::Result<bool> {
+fn read_result(answers: &mut BufReader<File>) -> io::Result<bool> {
     let header = line(answers)?;
     let length = header.strip_prefix("RESULT ").and_then(|length| length.parse().ok());
     let length = length.filter(|length| *length <= MAX_ANSWER_BYTES).ok_or_else(|| unexpected(&header, "RESULT"))?;

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::actions;
-use super::session::{Outcomes, Session, clear, clear_logs};
+use super::session::{Outcomes, STDERR_LOG, STDOUT_LOG, Session, clear, clear_logs};
 use super::supervisord::VERSION;
 use super::tail::Log;
 use import::plan::Program;
@@ -73,8 +73,6 @@ pub(super) fn call(session: &Session, method: &str, mut parameters: Parameters<'
     }
 
     let plan = &session.record.plan;
-    // The stream is 0 for stdout, and 1 for stderr.
-    let stream = usize::from(name.contains("Stderr"));
     Ok(match name {
         "getAPIVersion" | "getVersion" => "3.0".into(),
         "getSupervisorVersion" => VERSION.into(),
@@ -87,16 +85,32 @@ pub(super) fn call(session: &Session, method: &str, mut parameters: Parameters<'
             let groups = |kind| Vec::from_iter(changes.keys().filter(|group| changes[*group] == kind));
             json!([[groups(Change::Available), groups(Change::Changed), groups(Change::Disappeared)]])
         }
-        "addProcessGroup" => session.add(parameters.text()?).map(|()| true)?.into(),
-        "removeProcessGroup" => session.remove(parameters.text()?).map(|()| true)?.into(),
-        "shutdown" => session.shut_down().map(|()| true)?.into(),
+        "addProcessGroup" => {
+            session.add(parameters.text()?)?;
+            true.into()
+        }
+        "removeProcessGroup" => {
+            session.remove(parameters.text()?)?;
+            true.into()
+        }
+        "shutdown" => {
+            session.shut_down()?;
+            true.into()
+        }
         "clearLog" => {
-            plan.server.log.as_ref().map_or(Err(Code::NO_FILE), clear).map_err(|code| code.of(""))?;
+            let Some(log) = &plan.server.log else { return Err(Code::NO_FILE.of("")) };
+            clear(log).map_err(|code| code.of(""))?;
             true.into()
         }
         "readLog" | "readMainLog" => read(session.main_log(), parameters)?,
-        _ if name.starts_with("read") => read(session.log(one(session, parameters.text()?)?, stream), parameters)?,
-        _ if name.starts_with("tail") => tail(session.log(one(session, parameters.text()?)?, stream), parameters)?,
+        _ if name.starts_with("read") => {
+            let log = program_log(session, name, parameters.text()?)?;
+            read(log, parameters)?
+        }
+        _ if name.starts_with("tail") => {
+            let log = program_log(session, name, parameters.text()?)?;
+            tail(log, parameters)?
+        }
         _ => operate(session, name, parameters)?,
     })
 }
@@ -127,6 +141,13 @@ pub(super) fn one<'a>(session: &'a Session, name: &str) -> Result<&'a Program, F
     select(session, Selector::One(name))?.pop().ok_or(Code::BAD_NAME.of(name))
 }
 
+/// The log of the program `name` that `method` asks for: that of stderr, or else that of stdout.
+fn program_log<'a>(session: &'a Session, method: &str, name: &str) -> Result<Option<Log<'a>>, Fault> {
+    let program = one(session, name)?;
+    let stream = if method.contains("Stderr") { STDERR_LOG } else { STDOUT_LOG };
+    Ok(session.log(program, stream))
+}
+
 fn configurations(session: &Session) -> Result<Value, Fault> {
     let mut programs = session.new_plan()?.programs;
     programs.sort_by(|one, other| one.name.cmp(&other.name));
@@ -151,7 +172,10 @@ fn operate(session: &Session, method: &str, mut parameters: Parameters<'_>) -> R
     let selector = match name {
         None => Selector::All,
         Some(name) if method.ends_with("Group") => Selector::Group(name),
-        Some(name) => name.strip_suffix(":*").or(name.strip_suffix(':')).map_or(Selector::One(name), Selector::Group),
+        Some(name) => match name.rsplit_once(':') {
+            Some((group, "*" | "")) => Selector::Group(group),
+            _ => Selector::One(name),
+        },
     };
     let programs = select(session, selector)?;
     let verb = method.split(char::is_uppercase).next();
@@ -166,15 +190,17 @@ fn operate(session: &Session, method: &str, mut parameters: Parameters<'_>) -> R
     if let (Selector::One(name), [(_, outcome)]) = (selector, &outcomes[..]) {
         return outcome.map(|()| true.into()).map_err(|code| code.of(name));
     }
-    let describe = |(program, outcome): (&Program, _)| {
-        let (code, description) = match outcome {
-            Ok(()) => (Code::SUCCESS, "OK".to_owned()),
-            Err(Code::ALREADY_STARTED | Code::NOT_RUNNING) => return None,
-            Err(code) => (code, code.of(program.full_name()).text()),
-        };
-        Some(json!({ "name": program.name, "group": program.group, "status": code.0, "description": description }))
+    Ok(outcomes.into_iter().filter_map(|(program, outcome)| describe_outcome(program, outcome)).collect())
+}
+
+/// The entry of `program` in the result for several programs; `None` if there was nothing to do.
+fn describe_outcome(program: &Program, outcome: Result<(), Code>) -> Option<Value> {
+    let (code, description) = match outcome {
+        Ok(()) => (Code::SUCCESS, "OK".to_owned()),
+        Err(Code::ALREADY_STARTED | Code::NOT_RUNNING) => return None,
+        Err(code) => (code, code.of(program.full_name()).text()),
     };
-    Ok(outcomes.into_iter().filter_map(describe).collect())
+    Some(json!({ "name": program.name, "group": program.group, "status": code.0, "description": description }))
 }
 
 /// Stops `programs`. As in Supervisor, a program that is already stopping counts as not running. So a repeated call
@@ -206,11 +232,13 @@ fn read(log: Option<Log<'_>>, mut parameters: Parameters<'_>) -> Result<Value, F
 /// size, and whether it has grown by more than `length`.
 fn tail(log: Option<Log<'_>>, mut parameters: Parameters<'_>) -> Result<Value, Fault> {
     let [offset, length] = [parameters.number()?, parameters.number()?].map(|number| number.max(0).unsigned_abs());
-    let found = log.and_then(|log| {
-        let size = log.size().ok()?;
-        let returned_length = if offset < size { length.min(size) } else { 0 };
-        let text = log.part(size - returned_length, returned_length).ok()?;
-        Some(json!([String::from_utf8_lossy(&text), size, size > offset + length]))
-    });
+    let found = log.and_then(|log| read_tail(log, offset, length));
     Ok(found.unwrap_or_else(|| json!(["", 0, false])))
+}
+
+fn read_tail(log: Log<'_>, offset: u64, length: u64) -> Option<Value> {
+    let size = log.size().ok()?;
+    let returned_length = if offset < size { length.min(size) } else { 0 };
+    let text = log.part(size - returned_length, returned_length).ok()?;
+    Some(json!([String::from_utf8_lossy(&text), size, size > offset + length]))
 }

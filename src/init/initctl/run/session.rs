@@ -28,6 +28,10 @@ use units::unit::{Operation, UnitState};
 /// The longest pause between two checks of a program that starts or stops.
 const MAX_PAUSE_MS: u64 = 1000;
 
+/// The indices of the two streams in [`Program::log_files`].
+pub(super) const STDOUT_LOG: usize = 0;
+pub(super) const STDERR_LOG: usize = 1;
+
 /// The result of an operation for each of its programs.
 pub(super) type Outcomes<'a> = Vec<(&'a Program, Result<(), Code>)>;
 
@@ -42,6 +46,11 @@ pub(super) fn by_name<'a>(programs: Vec<&'a Program>, status: &'a Status) -> Vec
     let sorted: BTreeMap<_, _> =
         programs.into_iter().map(|program| ((&program.group, &program.name), program)).collect();
     sorted.into_values().filter_map(|program| Process::find(program, status)).collect()
+}
+
+fn start_count(process: Process<'_>) -> u32 {
+    let unit = process.unit;
+    if unit.first_start_us.is_some() { unit.restarts + 1 } else { unit.restarts }
 }
 
 /// The offset of the local time at `status`, in seconds.
@@ -152,10 +161,10 @@ impl Session {
         self.request(Operation::Start, &to_start)?;
 
         let failures = RefCell::new(BTreeMap::new());
-        let starts = |process: Process<'_>| process.unit.restarts + u32::from(process.unit.first_start_us.is_some());
         self.wait(if waits { to_start } else { Vec::new() }, &|program, process| {
             // A whole run may have passed between two documents.
-            let has_restarted = starts(process) > Process::find(program, &before).map_or(0, starts) + 1;
+            let earlier_starts = Process::find(program, &before).map_or(0, start_count);
+            let has_restarted = start_count(process) > earlier_starts + 1;
             let code = match process.state() {
                 State::Running | State::Exited => return true,
                 State::Starting if has_restarted && process.unit.failed_starts.is_some() => Code::SPAWN_ERROR,
@@ -170,7 +179,8 @@ impl Session {
 
         let outcome = |program: &Program| match failures.borrow().get(&program.unit) {
             _ if is_started(program) => Err(Code::ALREADY_STARTED),
-            failure => failure.copied().map_or(Ok(()), Err),
+            Some(code) => Err(*code),
+            None => Ok(()),
         };
         Ok(programs.into_iter().map(|program| (program, outcome(program))).collect())
     }
@@ -202,7 +212,8 @@ impl Session {
     fn halt(&self, programs: &[&Program]) -> Result<(), Error> {
         self.request(Operation::Stop, programs)?;
         self.wait(programs.to_vec(), &|_, Process { unit, .. }| {
-            unit.state == UnitState::Stuck || unit.state != UnitState::Stopping && unit.pending != Some(Operation::Stop)
+            let is_stopping = unit.state == UnitState::Stopping || unit.pending == Some(Operation::Stop);
+            unit.state == UnitState::Stuck || !is_stopping
         })
     }
 
@@ -222,7 +233,7 @@ impl Session {
         request::shut_down("poweroff", &self.target).map(drop)
     }
 
-    /// The log of the stdout (0) or the stderr (1) of `program`.
+    /// A log of `program`. `stream` is [`STDOUT_LOG`] or [`STDERR_LOG`].
     pub fn log<'a>(&'a self, program: &'a Program, stream: usize) -> Option<Log<'a>> {
         match &program.log_files[stream] {
             Some(file) => Some(Log::File(&file.path)),
@@ -296,11 +307,14 @@ impl Session {
         let is_affected =
             |program: &&Program| !program.is_task && restarts(program) && Process::find(program, &status).is_some();
         let running: Vec<_> = old.programs.iter().filter(is_affected).collect();
-        running.chunk_by(|one, next| one.group == next.group).rev().try_for_each(|group| self.halt(group))?;
+        for group in running.chunk_by(|one, next| one.group == next.group).rev() {
+            self.halt(group)?;
+        }
 
         let applied = record.write(&self.directory).and_then(|()| reload::apply(&self.target));
         let plan = if applied.is_ok() { &record.plan } else { old };
         let stopped: Vec<_> = plan.programs.iter().filter(is_affected).filter(|program| !program.is_manual).collect();
-        self.request(Operation::Start, &stopped).and(applied.map(drop))
+        self.request(Operation::Start, &stopped)?;
+        applied.map(drop)
     }
 }

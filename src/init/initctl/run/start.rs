@@ -59,10 +59,10 @@ fn start_in(
 ) -> Result<u8, Error> {
     let files: Vec<_> = files.iter().map(|path| join(&context.directory, &path.to_string_lossy())).collect();
     let texts = read_all(&files, &context, read_files)?;
-    let initctl = program("initctl", &context)?;
+    let initctl = find_program("initctl", &context)?;
     let helper =
         |directory: &Path| Some(Helper { initctl: initctl.clone(), directory: directory.display().to_string() });
-    let mut init = Command::new(program(INIT, &context)?);
+    let mut init = Command::new(find_program(INIT, &context)?);
 
     context.helper = helper(directory);
     let mut plan = translate(&texts, &context)?;
@@ -94,10 +94,12 @@ fn start_in(
 
     plan.notes().for_each(|note| warn!("{note}"));
     init.arg("--units").arg(directory.join(TABLE));
-    // Under supervisord only `stopwaitsecs` limits a shutdown, also for programs that an update adds.
     let is_supervisord = name.is_some() || plan.budget_seconds().is_some();
-    if let Some(time) = budget.or(is_supervisord.then(|| format!("{MAX_SECONDS}s"))) {
+    if let Some(time) = budget {
         init.arg("--budget").arg(time);
+    } else if is_supervisord {
+        // Under supervisord only `stopwaitsecs` limits a shutdown, also for programs that an update adds.
+        init.arg("--budget").arg(format!("{MAX_SECONDS}s"));
     }
 
     let settings = plan.process.clone();
@@ -144,7 +146,8 @@ fn unable(what: &str, cause: &io::Error) -> Error {
 /// `initctl detached`: waits for the end of its input, and then executes `program` under `name`.
 pub(crate) fn run_detached(name: OsString, program: OsString, arguments: Vec<OsString>) -> Result<u8, Error> {
     drop(io::read_to_string(io::stdin()));
-    Err(unable("execute clusteros-init", &Command::new(program).arg0(name).args(arguments).stdin(Stdio::null()).exec()))
+    let cause = Command::new(program).arg0(name).args(arguments).stdin(Stdio::null()).exec();
+    Err(unable("execute clusteros-init", &cause))
 }
 
 /// Starts `init` in the background under `name`, and returns once `supervisorctl` can reach it. `write_pid_files` gets
@@ -180,10 +183,14 @@ fn detach(initctl: &str, name: OsString, init: &Command, write_pid_files: &dyn F
 }
 
 /// Finds the program `name` beside this one, or in `PATH`.
-fn program(name: &str, context: &Context) -> Result<String, Error> {
-    let beside =
-        env::current_exe().ok().map(|this_program| this_program.with_file_name(name)).filter(|path| path.is_file());
-    beside.map(|path| path.display().to_string()).or_else(|| host(context).program(name)).ok_or_else(|| {
+fn find_program(name: &str, context: &Context) -> Result<String, Error> {
+    if let Ok(this_program) = env::current_exe() {
+        let beside = this_program.with_file_name(name);
+        if beside.is_file() {
+            return Ok(beside.display().to_string());
+        }
+    }
+    host(context).program(name).ok_or_else(|| {
         Error::new(FAILURE, format!("unable to find {name}: it is neither beside this program nor in PATH; install it"))
     })
 }

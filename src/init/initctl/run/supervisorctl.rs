@@ -16,6 +16,7 @@ use super::{http, record};
 use crate::exit_code::{Error, FAILURE, OK, report};
 use crate::output::{print, print_ok};
 use crate::readers::table_files::read_node_files;
+use crate::target::Target;
 use base::logging::reason;
 use import::host::join;
 use import::server::{Address, Login};
@@ -103,6 +104,13 @@ fn show(text: &[u8]) -> bool {
     print(escaped).is_ok()
 }
 
+/// Performs the action in `words` without the server, as the owner of `directory`.
+fn perform_directly(target: Target, directory: &Path, words: &[&str]) -> Result<u8, xml_rpc::Fault> {
+    record::become_owner(directory)?;
+    let session = Session::open(target, directory, true)?;
+    actions::perform(&session, words, &show)
+}
+
 /// Which supervisord is meant, and how to reach its socket.
 struct Client {
     file: Option<PathBuf>,
@@ -144,11 +152,9 @@ impl Client {
             return report(print_ok(ACTIONS));
         }
         let result = match record::find(self.file.as_deref(), self.address.as_ref(), self.is_exact) {
-            Some((target, directory)) => record::become_owner(&directory)
-                .and_then(|()| Session::open(target, &directory, true))
-                .map_err(Into::into)
-                .and_then(|session| actions::perform(&session, &words, &show))
-                .map_err(|fault| fault.detail.into()),
+            Some((target, directory)) => {
+                perform_directly(target, &directory, &words).map_err(|fault| fault.detail.into())
+            }
             None => self.ask_server(line),
         };
         let failure_code = if words.first() == Some(&"status") { STATUS_UNKNOWN } else { FAILURE };

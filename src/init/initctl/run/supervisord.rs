@@ -71,8 +71,10 @@ fn start(program: &Path, matches: &ArgMatches) -> Result<u8, Error> {
     context.options = values.chain(flags).collect();
     // As PID 1 it stays in the foreground, because a container ends with its first process.
     context.may_detach = std::process::id() != 1;
-    let file =
-        matches.get_one::<String>("configuration").map_or_else(|| default_file(program), |file| Ok(file.into()))?;
+    let file = match matches.get_one::<String>("configuration") {
+        Some(file) => PathBuf::from(file),
+        None => default_file(program)?,
+    };
     // The real supervisord is a script, whose command line shows its whole path. The init gets the same name.
     let name = host(&context).program(&program.to_string_lossy()).map_or_else(|| program.to_owned(), PathBuf::from);
     start::start(&[file], context, None, Some(&name))
@@ -82,11 +84,15 @@ fn start(program: &Path, matches: &ArgMatches) -> Result<u8, Error> {
 pub(super) fn default_file(program: &Path) -> Result<PathBuf, Error> {
     let program = if program.is_absolute() { program.to_owned() } else { std::env::current_exe().unwrap_or_default() };
     let prefix = program.ancestors().nth(2).unwrap_or(Path::new("/"));
-    let others = [".", "etc", "/etc", "/etc/supervisor"].map(PathBuf::from);
-    let directories = [prefix.join("etc"), prefix.to_owned()].into_iter().chain(others);
-    let files: Vec<_> = directories.map(|directory| directory.join("supervisord.conf")).collect();
+    let directories =
+        [prefix.join("etc"), prefix.to_owned(), ".".into(), "etc".into(), "/etc".into(), "/etc/supervisor".into()];
+    let files = directories.map(|directory| directory.join("supervisord.conf"));
+    if let Some(file) = files.iter().find(|file| file.exists()) {
+        return Ok(file.clone());
+    }
+
     let is_packaged = |file: &&PathBuf| packaged_file(&file.to_string_lossy(), &host(&own_context())).is_some();
-    files.iter().find(|file| file.exists()).or_else(|| files.iter().find(is_packaged)).cloned().ok_or_else(|| {
+    files.iter().find(is_packaged).cloned().ok_or_else(|| {
         let text = "unable to find supervisord.conf in ., etc, /etc or /etc/supervisor; name the file with -c";
         Error::new(USAGE, text.to_owned())
     })

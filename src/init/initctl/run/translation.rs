@@ -38,7 +38,8 @@ pub(super) fn host(context: &Context) -> Host<'_> {
         context,
         read: &|path| Ok(read_node_files(&[path.into()])?.pop().unwrap_or_default().1),
         list: &|path| {
-            Some(fs::read_dir(path).ok()?.flatten().filter_map(|entry| entry.file_name().into_string().ok()).collect())
+            let entries = fs::read_dir(path).ok()?.flatten();
+            Some(entries.filter_map(|entry| entry.file_name().into_string().ok()).collect())
         },
         exists: &|path| Path::new(path).exists(),
         is_stream: &is_stream,
@@ -70,19 +71,25 @@ pub(super) fn translate(texts: &[(String, String)], context: &Context) -> Result
 
 /// The text of the whole table of `plan`, if PID 1 would accept it.
 pub(super) fn table(plan: &Plan, context: &Context) -> Result<String, Error> {
-    let check = |files: &[(String, String)]| {
-        let first = parse_table(files).err().and_then(|mistakes| mistakes.into_iter().next());
-        first.map_or(Ok(()), |mistake| Err(Error::new(CONFIGURATION, mistake.to_string())))
-    };
     let mut files = plan.tables.clone();
     files.push(("the translated table".to_owned(), plan.table(context.helper.as_ref())));
-    check(&files)?;
+    validate(&files)?;
     let text = files.iter().map(|(_, text)| text.as_str()).collect::<Vec<_>>().join("\n");
     if files.len() > 1 {
         let next = "each unit needs its own name, and its own header [unit.NAME]";
-        check(&[("the joined files".to_owned(), text.clone())]).map_err(|error| error.with_hint(next))?;
+        validate(&[("the joined files".to_owned(), text.clone())]).map_err(|error| error.with_hint(next))?;
     }
     Ok(text)
+}
+
+/// Fails with the first mistake in the table `files`.
+fn validate(files: &[(String, String)]) -> Result<(), Error> {
+    if let Err(mistakes) = parse_table(files)
+        && let Some(first) = mistakes.first()
+    {
+        return Err(Error::new(CONFIGURATION, first.to_string()));
+    }
+    Ok(())
 }
 
 /// Reads the files with these absolute `paths` or patterns by `read`.

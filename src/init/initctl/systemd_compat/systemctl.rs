@@ -189,6 +189,11 @@ impl CommandLine {
             return refuse("--now", "only enable and disable accept it");
         }
 
+        let mut states = split_lists(&self.state);
+        if self.failed {
+            states.push("failed".to_owned());
+        }
+
         let value = self.value || !self.value_of.is_empty();
         let options = SystemctlOptions {
             units: self.units,
@@ -207,7 +212,7 @@ impl CommandLine {
                 all: self.all,
             },
             lines: self.lines,
-            states: split_lists(&self.state).into_iter().chain(self.failed.then(|| "failed".to_owned())).collect(),
+            states,
             kinds: split_lists(&self.types),
             target: self.target,
         };
@@ -280,16 +285,16 @@ fn unsupported_error(arguments: &[OsString]) -> Option<Error> {
     let known = CommandLine::command();
     let mut operands = unsupported::without_options(arguments, &known);
     // Report the command first: its options have no meaning without it.
-    let command_error = operands.next().and_then(|verb| {
+    if let Some(verb) = operands.next()
+        && let Some(instead) = unsupported::instead(unsupported::COMMANDS, verb)
+    {
         let object = operands.next().map(|unit| format!(" {unit}")).unwrap_or_default();
-        let instead = unsupported::instead(unsupported::COMMANDS, verb)?;
-        Some(format!("unable to {verb}{object}: this command is not supported; {instead}"))
-    });
-    let option_error = || {
-        let (name, instead) = unsupported::option(unsupported::OPTIONS, arguments)?;
-        Some(format!("unable to take {name}: this option is not supported; {instead}"))
-    };
-    command_error.or_else(option_error).map(|text| Error::new(FAILURE, text))
+        let text = format!("unable to {verb}{object}: this command is not supported; {instead}");
+        return Some(Error::new(FAILURE, text));
+    }
+
+    let (name, instead) = unsupported::option(unsupported::OPTIONS, arguments)?;
+    Some(Error::new(FAILURE, format!("unable to take {name}: this option is not supported; {instead}")))
 }
 
 /// The description of `systemctl`, for its help and its man page.

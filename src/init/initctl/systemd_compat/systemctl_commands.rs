@@ -309,18 +309,12 @@ pub(super) fn request(verb: &str, options: &SystemctlOptions) -> CommandResult {
         }
     }
 
-    let ask = |(operation, units)| {
-        let wait = options.wait.then_some(REQUEST_TIMEOUT);
-        report_as_systemd(request::run(&UnitRequest {
-            operation,
-            units,
-            wait,
-            quiet: true,
-            target: options.target.clone(),
-        }))
-    };
-
-    let code = operations.into_iter().map(ask).max().unwrap_or(OK);
+    let wait = options.wait.then_some(REQUEST_TIMEOUT);
+    let mut code = OK;
+    for (operation, units) in operations {
+        let result = request::run(&UnitRequest { operation, units, wait, quiet: true, target: options.target.clone() });
+        code = code.max(report_as_systemd(result));
+    }
     Ok(if missing == OK { code } else { missing })
 }
 

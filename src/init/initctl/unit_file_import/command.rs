@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::syntax::{UnitFile, Word, split_value, split_words};
+use super::syntax::{UnitFile, split_value, split_words};
 use super::values::exit_code;
 use base::signal;
 
@@ -43,14 +43,16 @@ impl Command {
         let codes: Vec<String> = statuses.filter_map(exit_code).map(|code| code.to_string()).collect();
         let commands = words.split(|word| word.source == ";").filter_map(|words| words.split_first());
 
-        let command = |(first, arguments): (&Word<'_>, &[Word<'_>])| {
+        let mut parsed = Vec::new();
+        for (first, arguments) in commands {
             let program = first.text.trim_start_matches(['@', '-', ':', '+', '!']);
             let prefix = first.text.strip_suffix(program)?;
             let is_renamed = prefix.contains('@');
 
             let mut words = vec![vec![Piece::Text(file.expand(program))]];
             // With `@`, the first argument is the `argv[0]`.
-            for word in arguments.iter().skip(is_renamed.into()) {
+            let skipped = if is_renamed { 1 } else { 0 };
+            for word in arguments.iter().skip(skipped) {
                 let text = if word.source == "\\;" { ";".to_owned() } else { file.expand(&word.text) };
                 if prefix.contains(':') {
                     words.push(vec![Piece::Text(text)]);
@@ -74,10 +76,13 @@ impl Command {
             };
 
             // `|` asks for the user's login shell.
-            (!program.is_empty() && !program.starts_with('|')).then_some(command)
-        };
+            if program.is_empty() || program.starts_with('|') {
+                return None;
+            }
+            parsed.push(command);
+        }
 
-        commands.map(command).collect()
+        Some(parsed)
     }
 
     /// The program and its arguments; `None` if they depend on a variable.
@@ -138,8 +143,9 @@ impl Command {
             [option] => option.strip_prefix("--signal=").or_else(|| option.strip_prefix('-'))?,
             _ => return None,
         };
-        let numbered = || nix::sys::signal::Signal::try_from(name.parse::<i32>().ok()?).ok();
-        signal::parse(numbered().map_or(name, |signal| signal.as_str())).map(signal::name)
+        let by_number = name.parse::<i32>().ok().and_then(|number| nix::sys::signal::Signal::try_from(number).ok());
+        let name = by_number.map_or(name, |known| known.as_str());
+        signal::parse(name).map(signal::name)
     }
 
     /// The command in the syntax of a shell.

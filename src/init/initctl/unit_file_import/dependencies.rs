@@ -86,13 +86,14 @@ fn start_limit(file: &UnitFile, unit: &mut Draft) {
     let interval = take("StartLimitInterval");
     let after = burst.map_or("5", |burst| &burst.value);
     let within = interval.map_or("10s", |interval| &interval.value);
-    let is_off = after == "0" || within != "infinity" && is_unlimited(within);
+    let is_off = after == "0" || (within != "infinity" && is_unlimited(within));
     if burst.or(interval).is_none() || is_off {
         return;
     }
-    let limit = after.parse::<u32>().ok().zip(duration(within));
-    let give_up = limit.map(|(after, within)| format!("{{ after = {after}, within = {within} }}"));
-    let is_converted = give_up.is_some_and(|value| unit.try_set("give-up", value));
+    let is_converted = match (after.parse::<u32>(), duration(within)) {
+        (Ok(after), Some(within)) => unit.try_set("give-up", format!("{{ after = {after}, within = {within} }}")),
+        _ => false,
+    };
     if !is_converted {
         burst.iter().chain(&interval).for_each(|setting| unit.leave_out(&setting.key));
     }

@@ -86,13 +86,23 @@ impl Draft {
         if !left_out.is_empty() {
             notes.push(format!("Left out, as a unit has nothing for it: {}", left_out.join(", ")));
         }
-        let mut seen = BTreeSet::new();
-        let notes = notes.iter().filter(|note| seen.insert(*note)).map(|note| format!("# {}\n", printable(note)));
+
+        let mut text = String::new();
+        let mut written = BTreeSet::new();
+        for note in &notes {
+            if written.insert(note) {
+                text.push_str(&format!("# {}\n", printable(note)));
+            }
+        }
+
         let name = if self.name.contains('.') { literal(&self.name) } else { self.name.clone() };
+        text.push_str(&format!("[unit.{name}]\n"));
+        text.extend(self.references.iter().map(String::as_str));
+
         let mut settings: Vec<_> = self.settings.iter().collect();
         settings.sort_by_key(|(key, _)| (*key != "type", *key != "exec"));
-        let head = notes.chain([format!("[unit.{name}]\n")]).chain(self.references.iter().cloned());
-        head.chain(settings.into_iter().map(line)).collect()
+        text.extend(settings.into_iter().map(line));
+        text
     }
 }
 

@@ -70,11 +70,22 @@ fn read_one(path: PathBuf) -> base::Result<(String, String)> {
 fn directories(parents: &[&Path], name: &str) -> Vec<PathBuf> {
     let Some((stem, kind)) = name.rsplit_once('.') else { return Vec::new() };
     let prefix = stem.split('@').next().unwrap_or(stem);
-    let template = stem.contains('@').then(|| format!("{prefix}@"));
+    let mut stems = vec![stem.to_owned()];
+    if stem.contains('@') {
+        stems.push(format!("{prefix}@"));
+    }
     // `a-b-c` also gets the drop-ins of `a-b-` and of `a-`.
-    let families = prefix.rmatch_indices('-').filter_map(|(at, _)| prefix.get(..=at)).map(str::to_owned);
-    let stems: Vec<String> = [stem.to_owned()].into_iter().chain(template).chain(families).collect();
-    let by_name =
-        parents.iter().flat_map(|parent| stems.iter().map(move |stem| parent.join(format!("{stem}.{kind}.d"))));
-    by_name.chain(parents.iter().map(|parent| parent.join(format!("{kind}.d")))).collect()
+    let families = prefix.rmatch_indices('-').filter_map(|(at, _)| prefix.get(..=at));
+    stems.extend(families.map(str::to_owned));
+
+    let mut found = Vec::new();
+    for parent in parents {
+        for stem in &stems {
+            found.push(parent.join(format!("{stem}.{kind}.d")));
+        }
+    }
+    for parent in parents {
+        found.push(parent.join(format!("{kind}.d")));
+    }
+    found
 }

@@ -93,8 +93,9 @@ impl Commands {
             for command in &mut commands {
                 command.is_unconfined |= is_start_only && command.key != "ExecStart";
                 // A prefix matters only if the unit has a restriction that it lifts.
-                command.is_privileged = has_account && (command.is_privileged || command.is_unconfined)
-                    || is_confined && command.is_unconfined;
+                let lifts_account = has_account && (command.is_privileged || command.is_unconfined);
+                let lifts_confinement = is_confined && command.is_unconfined;
+                command.is_privileged = lifts_account || lifts_confinement;
             }
             commands
         };
@@ -273,11 +274,14 @@ impl Commands {
         for (key, commands) in [("stop", stop), ("finish", &self.finish)] {
             let Some(first) = commands.first() else { continue };
             let fits = |command: &Command| command.is_privileged == is_privileged && !command.needs_main_pid();
-            let value = commands.iter().all(fits).then(|| list(invocation(commands, false, &self.defaults, "")));
-            if value.is_none() {
-                commands.iter().for_each(|command| unit.leave_out(command.key));
+            if commands.iter().all(fits) {
+                let argv = invocation(commands, false, &self.defaults, "");
+                unit.set(first.key, key, Some(list(argv)));
+            } else {
+                for command in commands {
+                    unit.leave_out(command.key);
+                }
             }
-            unit.set(first.key, key, value);
         }
 
         if unit.has("stop") && !self.is_oneshot {

@@ -34,42 +34,50 @@ pub(super) fn translate(files: &[(String, String)]) -> String {
 
     let names: Vec<String> = services.iter().map(|service| draft::unit_name(service.stem())).collect();
     let mut used_names = BTreeSet::new();
-    let convert = |service: &UnitFile| {
+    let mut texts = Vec::with_capacity(services.len());
+    for service in &services {
         // A template, or a drop-in, has the name of its service.
         let name = draft::unit_name(service.stem());
         if !used_names.insert(name.clone()) {
             let what = if service.is_drop_in { "A drop-in of" } else { "The file" };
             let file = printable(service.file_name());
-            return format!("# {what} {file} is left out, as there is a unit {name} already: convert it alone\n");
+            texts.push(format!("# {what} {file} is left out, as there is a unit {name} already: convert it alone\n"));
+            continue;
         }
 
         let (its_timers, others): (Vec<UnitFile>, Vec<UnitFile>) =
             timers.drain(..).partition(|timer| timer::service_name(timer) == service.file_name());
         timers = others;
-        service::convert(service, &its_timers, &names)
-    };
+        texts.push(service::convert(service, &its_timers, &names));
+    }
 
-    services.iter().map(convert).collect::<Vec<_>>().join("\n")
+    texts.join("\n")
 }
 
 /// Parses `files`, and merges their drop-ins into them: those on the disk, and those among `files`.
 fn with_drop_ins(files: &[(String, String)]) -> Vec<UnitFile> {
     let parsed = || files.iter().map(|source| (source, UnitFile::parse(&source.0, &source.1)));
     let (given_drop_ins, unit_files): (Vec<_>, Vec<_>) = parsed().partition(|(_, file)| file.is_drop_in);
-    let merge = |((path, _), mut file): (&(String, String), UnitFile)| {
+
+    let mut merged = Vec::new();
+    for ((path, _), mut file) in parsed() {
         // A drop-in stays a file of its own only if its unit file is not given.
         if file.is_drop_in {
             let has_unit_file = unit_files.iter().any(|(_, other)| other.file_name() == file.file_name());
-            return if has_unit_file { None } else { Some(file) };
+            if !has_unit_file {
+                merged.push(file);
+            }
+            continue;
         }
+
         let mut found = drop_ins::read(path);
         for (source, _) in given_drop_ins.iter().filter(|(_, other)| other.file_name() == file.file_name()) {
             found.insert(Path::new(&source.0).file_name().unwrap_or_default().to_owned(), Ok((*source).clone()));
         }
         found.into_values().for_each(|drop_in| file.merge(drop_in));
-        Some(file)
-    };
-    parsed().filter_map(merge).collect()
+        merged.push(file);
+    }
+    merged
 }
 
 /// The file of the service that a timer starts, if that is beside it; `None` if this is no timer.

@@ -81,15 +81,20 @@ pub fn convert(file: &UnitFile, timers: &[UnitFile], names: &[String]) -> String
     readiness(file, kind, pid_file, &commands, unit);
     let needs: Vec<String> = before.last().map(|last| last.name.clone()).into_iter().collect();
     dependencies::convert(file, names, needs, unit);
-    [file].into_iter().chain(timers).for_each(|file| dependencies::name_the_rest(file, unit));
+    dependencies::name_the_rest(file, unit);
+    for timer in timers {
+        dependencies::name_the_rest(timer, unit);
+    }
 
     // A condition, or a missing schedule, also applies to the oneshots that have the service's other commands.
     let oneshot_text = |mut other: Draft| {
         other.inherit(unit, &["when", "enabled"]);
         other.text()
     };
-    let texts = before.into_iter().map(oneshot_text).chain([unit.text()]).chain(after.into_iter().map(oneshot_text));
-    texts.collect::<Vec<_>>().join("\n")
+    let mut texts: Vec<String> = before.into_iter().map(oneshot_text).collect();
+    texts.push(unit.text());
+    texts.extend(after.into_iter().map(oneshot_text));
+    texts.join("\n")
 }
 
 /// Converts `Type` and the keys that belong to it.
@@ -200,7 +205,10 @@ fn user(file: &UnitFile, unit: &mut Draft) {
     let [user, group] = ["User", "Group"].map(|key| file.take(key).map(|name| file.expand(name)));
     if !is_dynamic && let Some(group) = group {
         unit.set("Group", "group", Some(account(&group)));
-    } else if let Some(id) = user.as_ref().filter(|user| user.parse::<u32>().is_ok() && !is_dynamic) {
+    } else if !is_dynamic
+        && let Some(id) = &user
+        && id.parse::<u32>().is_ok()
+    {
         unit.note(format!("User={id}: a numeric user needs a group; correct it if /etc/passwd has another"));
         unit.try_set("group", account(id));
     }

@@ -84,8 +84,9 @@ impl UnitFile {
     /// The name without its type: `getty@tty1` of `getty@tty1.service`.
     pub fn stem(&self) -> &str {
         let name = self.file_name();
-        let typed = [".service", ".timer"].iter().find_map(|kind| name.rfind(kind));
-        typed.or_else(|| name.rfind('.')).and_then(|end| name.get(..end)).unwrap_or(name)
+        let known_suffix = [".service", ".timer"].iter().find_map(|kind| name.rfind(kind));
+        let Some(end) = known_suffix.or_else(|| name.rfind('.')) else { return name };
+        name.get(..end).unwrap_or(name)
     }
 
     pub fn is_timer(&self) -> bool {
@@ -110,9 +111,12 @@ impl UnitFile {
 
     /// The units that a dependency lists. An empty assignment does not reset a dependency.
     pub fn take_units(&self, key: &str) -> Vec<String> {
-        let settings = self.settings.iter().filter(|setting| setting.section == "Unit" && setting.key == key);
-        let taken = settings.inspect(|setting| setting.is_taken.set(true));
-        taken.flat_map(|setting| setting.value.split_whitespace()).map(|name| self.expand(name)).collect()
+        let mut units = Vec::new();
+        for setting in self.settings.iter().filter(|setting| setting.section == "Unit" && setting.key == key) {
+            setting.is_taken.set(true);
+            units.extend(setting.value.split_whitespace().map(|name| self.expand(name)));
+        }
+        units
     }
 
     /// The value of a key of `[Service]`. The last one counts.
@@ -224,7 +228,10 @@ fn split(text: &str, escape: Escape) -> Option<Vec<Word<'_>>> {
         let mut quote = None;
         let mut at = 0;
 
-        while let Some(&byte) = rest.as_bytes().get(at).filter(|byte| quote.is_some() || !byte.is_ascii_whitespace()) {
+        while let Some(&byte) = rest.as_bytes().get(at) {
+            if quote.is_none() && byte.is_ascii_whitespace() {
+                break;
+            }
             at += 1;
             match (byte, quote) {
                 (b'\\', _) => at += push_escape(&mut bytes, rest.as_bytes().get(at..)?, escape),
@@ -248,10 +255,15 @@ fn split(text: &str, escape: Escape) -> Option<Vec<Word<'_>>> {
 
 /// Appends the meaning of the escape at the start of `rest`, and returns its length. An unknown one stays as it is.
 fn push_escape(bytes: &mut Vec<u8>, rest: &[u8], escape: Escape) -> usize {
-    let unknown = || (b"\\".iter().chain(rest.first()).copied().collect(), rest.len().min(1));
-    let (meant, length) = escape(rest).unwrap_or_else(unknown);
-    bytes.extend(meant);
-    length
+    if let Some((meant, length)) = escape(rest) {
+        bytes.extend(meant);
+        return length;
+    }
+
+    bytes.push(b'\\');
+    let Some(next) = rest.first() else { return 0 };
+    bytes.push(*next);
+    1
 }
 
 /// An [`Escape`] for C's escapes: `\xHH`, `\OOO`, `\uHHHH`, `\UHHHHHHHH`, and single letters. NUL is refused.

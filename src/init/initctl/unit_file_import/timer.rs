@@ -75,8 +75,8 @@ pub fn convert(timers: &[UnitFile], unit: &mut Draft) {
     }
 }
 
-/// Splits the time zone off a calendar event. Only the weekdays and the shorthands, which come first, begin with a
-/// letter, too.
+/// Splits the time zone off a calendar event. A last word that begins with a capital is the zone, unless it is the
+/// only word or continues a list of weekdays.
 fn split_zone(event: &str) -> (&str, Option<&str>) {
     let Some((rest, last_word)) = event.rsplit_once(' ') else { return (event, None) };
     let is_zone = last_word.starts_with(|letter: char| letter.is_ascii_uppercase()) && !rest.ends_with(',');
@@ -107,23 +107,29 @@ fn crontab(event: &str) -> Option<String> {
 
 /// Converts `*`, or a list of `A`, `A..B`, `A/STEP` and `A..B/STEP`.
 fn field(text: &str, max: u8) -> Option<String> {
-    let number = |text: &str| text.parse::<u8>().ok();
-    let item = |item: &str| {
-        let (range, step) = item.split_once('/').map_or((item, None), |(range, step)| (range, Some(step)));
-        let range = match range.split_once("..") {
-            Some((first, last)) => format!("{}-{}", number(first)?, number(last)?),
-            None if step.is_some() => format!("{}-{max}", number(range)?),
-            None => number(range)?.to_string(),
-        };
-        Some(match step {
-            Some(step) => format!("{range}/{}", number(step)?),
-            None => range,
-        })
-    };
     if text == "*" {
         return Some(text.to_owned());
     }
-    Some(text.split(',').map(item).collect::<Option<Vec<_>>>()?.join(","))
+    let items: Vec<String> = text.split(',').map(|item| field_item(item, max)).collect::<Option<_>>()?;
+    Some(items.join(","))
+}
+
+fn field_item(item: &str, max: u8) -> Option<String> {
+    let number = |text: &str| text.parse::<u8>().ok();
+    let (range, step) = match item.split_once('/') {
+        Some((range, step)) => (range, Some(step)),
+        None => (item, None),
+    };
+
+    let range = match range.split_once("..") {
+        Some((first, last)) => format!("{}-{}", number(first)?, number(last)?),
+        None if step.is_some() => format!("{}-{max}", number(range)?),
+        None => number(range)?.to_string(),
+    };
+    match step {
+        Some(step) => Some(format!("{range}/{}", number(step)?)),
+        None => Some(range),
+    }
 }
 
 /// Converts a list such as `Mon..Wed,Sunday`. Sunday is 7.

@@ -35,16 +35,24 @@ pub fn one_signal(value: &str) -> Option<String> {
 
 /// An exit code, by number or by name.
 pub fn exit_code(word: &str) -> Option<usize> {
-    let code = |names: &str, first: usize| names.split(' ').position(|name| name == word).map(|at| at + first);
-    word.parse::<u8>().ok().map(usize::from).or_else(|| code(SYSEXITS, 64)).or_else(|| code(LSB_EXITS, 0))
+    if let Ok(number) = word.parse::<u8>() {
+        return Some(number.into());
+    }
+    let position_in = |names: &str| names.split(' ').position(|name| name == word);
+    match position_in(SYSEXITS) {
+        Some(at) => Some(64 + at),
+        None => position_in(LSB_EXITS),
+    }
 }
 
 /// A list of exit codes and signals. It gets `defaults`, too, because a list in the unit table replaces them.
 pub fn exit_statuses(values: &[&str], defaults: &[&str]) -> Option<String> {
-    let one = |word: &str| exit_code(word).map(|code| code.to_string()).or_else(|| one_signal(word));
     let mut all = Vec::new();
     for word in values.iter().flat_map(|value| value.split_whitespace()).chain(defaults.iter().copied()) {
-        let status = one(word)?;
+        let status = match exit_code(word) {
+            Some(code) => code.to_string(),
+            None => one_signal(word)?,
+        };
         if !all.contains(&status) {
             all.push(status);
         }
@@ -71,18 +79,24 @@ pub fn tasks(value: &str) -> Option<String> {
 
 /// A resource limit, `SOFT:HARD` or one value for both. Sizes may have a suffix.
 pub fn limit(value: &str) -> Option<String> {
-    let one = |part: &str| {
-        let digits = part.trim_end_matches(['K', 'M', 'G', 'T']);
-        let power = ["", "K", "M", "G", "T"].iter().position(|suffix| part.strip_prefix(digits) == Some(suffix))?;
-        // A signed `LimitNICE=` is a nice value, not the raw limit, and has no counterpart.
-        if digits.starts_with('+') {
-            return None;
-        }
-        let count: u64 = digits.parse().ok()?;
-        count.checked_mul(1 << (10 * power)).map(|count| count.to_string())
-    };
-    let parts = value.split(':').map(|part| if part == "infinity" { Some("unlimited".to_owned()) } else { one(part) });
-    word(&parts.collect::<Option<Vec<_>>>()?.join(":"))
+    let bounds: Vec<String> = value.split(':').map(bound).collect::<Option<_>>()?;
+    word(&bounds.join(":"))
+}
+
+/// A soft or a hard limit.
+fn bound(part: &str) -> Option<String> {
+    if part == "infinity" {
+        return Some("unlimited".to_owned());
+    }
+
+    let digits = part.trim_end_matches(['K', 'M', 'G', 'T']);
+    let power = ["", "K", "M", "G", "T"].iter().position(|suffix| part.strip_prefix(digits) == Some(suffix))?;
+    // A signed `LimitNICE=` is a nice value, not the raw limit, and has no counterpart.
+    if digits.starts_with('+') {
+        return None;
+    }
+    let count: u64 = digits.parse().ok()?;
+    count.checked_mul(1 << (10 * power)).map(|count| count.to_string())
 }
 
 /// Whether this timeout means that there is none.

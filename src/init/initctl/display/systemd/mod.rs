@@ -97,20 +97,20 @@ pub fn status(unit: &UnitStatus) -> u8 {
 /// The state of the node: `stopping`; `degraded` if a unit has failed or its first start fails repeatedly; `starting`
 /// until every wanted unit was ready once; otherwise `running`.
 pub fn system_state(status: &Status) -> &'static str {
-    let failed = |unit: &UnitStatus| {
-        systemd_state(unit).active == "failed"
-            || first_start_fails(unit)
-            || (unit.schedule.is_some() && !unit.settled())
-    };
     if status.goal.is_some() {
         "stopping"
-    } else if status.units.iter().any(failed) {
+    } else if status.units.iter().any(degrades_node) {
         "degraded"
     } else if status.units.iter().any(in_first_start) {
         "starting"
     } else {
         "running"
     }
+}
+
+fn degrades_node(unit: &UnitStatus) -> bool {
+    let is_unsettled_job = unit.schedule.is_some() && !unit.settled();
+    systemd_state(unit).active == "failed" || first_start_fails(unit) || is_unsettled_job
 }
 
 /// Whether `unit` is starting or waiting and was never ready. The run of a job is no part of the node's start.
@@ -129,16 +129,7 @@ pub fn is_starting_up(status: &Status) -> bool {
     let mut blocked: BTreeSet<&str> = BTreeSet::new();
     // Each round adds the units that wait for units found in the round before.
     loop {
-        let is_blocked = |need: &String| {
-            let (name, optional) = need.strip_suffix('?').map_or((need.as_str(), false), |name| (name, true));
-            let unit = status.units.iter().find(|unit| unit.name == name);
-            unit.is_some_and(|unit| match Health::of(unit.state) {
-                Health::Idle => !optional,
-                Health::Bad => true,
-                Health::Good | Health::Changing => first_start_fails(unit) || blocked.contains(name),
-            })
-        };
-
+        let is_blocked = |need: &String| cannot_be_met(status, need, &blocked);
         let waits = |unit: &&UnitStatus| {
             unit.state == UnitState::Waiting && unit.needs.iter().chain(&unit.binds).any(is_blocked)
         };
@@ -152,6 +143,18 @@ pub fn is_starting_up(status: &Status) -> bool {
     let can_become_ready =
         |unit: &UnitStatus| in_first_start(unit) && !first_start_fails(unit) && !blocked.contains(unit.name.as_str());
     status.goal.is_none() && status.units.iter().any(can_become_ready)
+}
+
+/// Whether the dependency `need` names a unit that cannot become ready. `blocked` has the units that wait for one.
+fn cannot_be_met(status: &Status, need: &str, blocked: &BTreeSet<&str>) -> bool {
+    let is_optional = need.ends_with('?');
+    let name = need.strip_suffix('?').unwrap_or(need);
+    let Some(unit) = status.units.iter().find(|unit| unit.name == name) else { return false };
+    match Health::of(unit.state) {
+        Health::Idle => !is_optional,
+        Health::Bad => true,
+        Health::Good | Health::Changing => first_start_fails(unit) || blocked.contains(name),
+    }
 }
 
 /// How the last run of a unit's main process ended.
@@ -381,9 +384,9 @@ mod tests {
 
     #[test]
     fn names() {
-        assert_eq!(unit_id("web"), "web.service".into());
-        assert_eq!(unit_id("web.service"), "web.service".into());
-        assert_eq!(unit_id("a.b"), "a.b.service".into());
+        assert_eq!(unit_id("web"), "web.service");
+        assert_eq!(unit_id("web.service"), "web.service");
+        assert_eq!(unit_id("a.b"), "a.b.service");
 
         assert_eq!(strip_service_suffix("web.service"), "web");
         assert_eq!(strip_service_suffix("web"), "web");

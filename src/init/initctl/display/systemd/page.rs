@@ -77,8 +77,8 @@ pub fn unit_page(status: &Status, unit: &UnitStatus, origin: Option<&Origin>, lo
     let mut page = Page { text: String::new(), style };
 
     let mark = glyph(systemd).to_string();
-    let description = Some(unit.description.as_str()).filter(|text| !text.is_empty());
-    let title = description.map_or_else(String::new, |text| format!(" - {}", printable(text)));
+    let title =
+        if unit.description.is_empty() { String::new() } else { format!(" - {}", printable(&unit.description)) };
     page.text.push_str(&truncated(&format!("{mark} {}{title}", printable(&unit_id(&unit.name))), style.limit));
     page.text.push('\n');
     page.colour_last(&mark, unit.state);
@@ -97,7 +97,9 @@ pub fn unit_page(status: &Status, unit: &UnitStatus, origin: Option<&Origin>, lo
     page.optional_line("Why", unit.why.clone());
     page.optional_line("Pending", unit.pending.map(|operation| operation.to_string()));
     page.optional_line("Main PID", main_pid(unit));
-    page.optional_line("Restarts", (unit.restarts > 0).then(|| unit.restarts.to_string()));
+    if unit.restarts > 0 {
+        page.line("Restarts", &unit.restarts.to_string());
+    }
     page.optional_line("Status", unit.status.as_deref().map(|text| format!("\"{text}\"")));
 
     if let Some(usage) = &unit.usage {
@@ -144,21 +146,16 @@ pub fn node_page(status: &Status, name: &str, style: Style) -> String {
 pub fn list(units: &[&UnitStatus], style: Style) -> String {
     let shown: Vec<&UnitStatus> =
         units.iter().copied().filter(|unit| style.all || systemd_state(unit) != INACTIVE).collect();
-    let row = |unit: &&UnitStatus| {
-        let systemd = systemd_state(unit);
-        let id = printable(&unit_id(&unit.name));
-        let description = if unit.description.is_empty() { id.clone() } else { printable(&unit.description) };
-        [id, "loaded".to_owned(), systemd.active.to_owned(), systemd.sub.to_owned(), description]
-    };
 
-    let head = ["UNIT", "LOAD", "ACTIVE", "SUB", "DESCRIPTION"].map(str::to_owned);
-    let header_rows = usize::from(style.legend && !shown.is_empty());
-    let rows: Vec<[String; 5]> = [head].into_iter().take(header_rows).chain(shown.iter().map(row)).collect();
-    let units = std::iter::repeat_n(None, header_rows).chain(shown.iter().map(Some));
+    let mut rows = Vec::with_capacity(shown.len() + 1);
+    if style.legend && !shown.is_empty() {
+        rows.push(["UNIT", "LOAD", "ACTIVE", "SUB", "DESCRIPTION"].map(str::to_owned));
+    }
+    rows.extend(shown.iter().copied().map(list_row));
 
     let mut text = String::new();
-    for (line, unit) in aligned(&rows, " ").iter().zip(units) {
-        let failed = unit.is_some_and(|unit| systemd_state(unit).active == "failed");
+    for (line, [_, _, active, ..]) in aligned(&rows, " ").iter().zip(&rows) {
+        let failed = active == "failed";
         let mark = if failed { "× " } else { "  " };
         let cut = truncated(&format!("{}{line}", if style.plain { "" } else { mark }), style.limit);
         let cut = cut.trim_end();
@@ -174,6 +171,13 @@ pub fn list(units: &[&UnitStatus], style: Style) -> String {
     }
 
     text
+}
+
+fn list_row(unit: &UnitStatus) -> [String; 5] {
+    let systemd = systemd_state(unit);
+    let id = printable(&unit_id(&unit.name));
+    let description = if unit.description.is_empty() { id.clone() } else { printable(&unit.description) };
+    [id, "loaded".to_owned(), systemd.active.to_owned(), systemd.sub.to_owned(), description]
 }
 
 /// The value of `Loaded`: the first file and whether the unit is enabled.

@@ -70,8 +70,8 @@ pub const UNIT: &[Property] = &[
     ("NRestarts", |context| context.unit.map_or(0, |unit| unit.restarts).to_string()),
     ("ExecMainStartTimestamp", |context| timestamp(context.entered(&[UnitState::Starting]))),
     ("ExecMainPID", |context| context.unit.and_then(last_pid).unwrap_or(0).to_string()),
-    ("ExecMainCode", |context| context.end().map_or(0, |end| end.code).to_string()),
-    ("ExecMainStatus", |context| context.end().map_or(0, |end| end.status).to_string()),
+    ("ExecMainCode", |context| context.last_exit().map_or(0, |exit| exit.code).to_string()),
+    ("ExecMainStatus", |context| context.last_exit().map_or(0, |exit| exit.status).to_string()),
     ("ControlGroup", |context| match context.unit.filter(|unit| unit.usage.is_some()) {
         Some(unit) => format!("/{}.service", unit.name),
         None => String::new(),
@@ -138,8 +138,11 @@ impl PropertyFilter {
     pub fn format(&self, properties: impl Iterator<Item = (&'static str, String)>) -> String {
         let mut text = String::new();
         for (name, value) in properties {
-            let named = self.names.iter().any(|wanted| wanted == name);
-            let is_selected = named || (self.names.is_empty() && (self.all || !value.is_empty()));
+            let is_selected = if self.names.is_empty() {
+                self.all || !value.is_empty()
+            } else {
+                self.names.iter().any(|wanted| wanted == name)
+            };
             if !is_selected {
                 continue;
             }
@@ -178,14 +181,14 @@ impl UnitContext<'_> {
     /// When the unit last entered one of `states`.
     fn entered(&self, states: &[UnitState]) -> Option<u64> {
         let unit = self.unit?;
-        match unit.history.iter().rev().find(|passage| states.contains(&passage.state)) {
+        match unit.history.iter().rev().find(|entry| states.contains(&entry.state)) {
             Some(HistoryEntry { at, .. }) => Some(*at),
             None => states.contains(&unit.state).then_some(unit.since),
         }
     }
 
     /// How the last run of the unit ended; `None` while it runs.
-    fn end(&self) -> Option<MainExit> {
+    fn last_exit(&self) -> Option<MainExit> {
         let unit = self.unit?;
         let runs = unit.pid.is_some() && matches!(unit.state, UnitState::Up | UnitState::Starting);
         if runs { None } else { MainExit::of(unit) }
@@ -206,7 +209,7 @@ impl UnitContext<'_> {
 
 /// The pid of the current main process, or of the last one.
 pub(super) fn last_pid(unit: &UnitStatus) -> Option<i32> {
-    unit.pid.or_else(|| unit.history.iter().rev().find_map(|passage| passage.pid))
+    unit.pid.or_else(|| unit.history.iter().rev().find_map(|entry| entry.pid))
 }
 
 /// The names that are not optional.
