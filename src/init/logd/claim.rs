@@ -111,16 +111,24 @@ impl Claim {
 
     /// Claims the set whose index names our PID 1. A logd that was killed may still hold its lock for a moment.
     fn reclaim(&self) -> Option<(String, Option<Index>)> {
-        let indexes =
-            (1..).map(start_index::suffix).map_while(|suffix| Some((fs::read(self.index_of(&suffix)).ok()?, suffix)));
-        let is_ours =
-            |(index, _): &(Vec<u8>, String)| start_index::owner(index).is_some_and(|owner| owner == self.owner);
-        let (_, suffix) = indexes.into_iter().find(is_ours)?;
+        let suffix = self.find_own_suffix()?;
         match Index::take(&self.index_of(&suffix), &self.owner) {
             // The kernel reuses the numbers of pid namespaces, so another user's earlier PID 1 may have had our name.
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => None,
-            index => Some((suffix, index.unwrap_or_default())),
+            Err(_) => Some((suffix, None)),
+            Ok(index) => Some((suffix, index)),
         }
+    }
+
+    /// The suffix of the index that names our PID 1. The search ends at the first index that cannot be read.
+    fn find_own_suffix(&self) -> Option<String> {
+        for suffix in (1..).map(start_index::suffix) {
+            let index = fs::read(self.index_of(&suffix)).ok()?;
+            if start_index::owner(&index) == Some(self.owner.as_str()) {
+                return Some(suffix);
+            }
+        }
+        None
     }
 
     /// Claims the first set that no other PID 1 has locked.
@@ -168,7 +176,10 @@ struct Index {
 impl Index {
     /// Opens the index `path` and locks it for `owner`; `None` if another PID 1 has locked it.
     fn take(path: &Path, owner: &str) -> io::Result<Option<Index>> {
-        path.parent().map_or(Ok(()), create_directory)?;
+        if let Some(directory) = path.parent() {
+            create_directory(directory)?;
+        }
+
         let mut options = OpenOptions::new();
         options.create(true).truncate(false).read(true).write(true).mode(0o640);
         let file = options.custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(path)?;
@@ -249,7 +260,8 @@ pub(super) fn create_directory(path: &Path) -> io::Result<()> {
 pub(super) fn is_same_file(file: &File, path: &Path) -> bool {
     let identity = |known: fs::Metadata| (known.dev(), known.ino());
     let open = file.metadata().map(identity);
-    fs::symlink_metadata(path).map(identity).is_ok_and(|named| open.is_ok_and(|open| open == named))
+    let named = fs::symlink_metadata(path).map(identity);
+    matches!((open, named), (Ok(open), Ok(named)) if open == named)
 }
 
 #[cfg(test)]

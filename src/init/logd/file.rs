@@ -115,12 +115,13 @@ impl LogFile {
             }
             (Err((error, kept)), earlier_failure) => {
                 self.open = None;
-                let lost =
-                    earlier_failure.as_ref().map_or(0, |write_failure| write_failure.lost) + lines.saturating_sub(kept);
+                let lost_before = earlier_failure.as_ref().map_or(0, |failure| failure.lost);
+                let lost = lost_before + lines.saturating_sub(kept);
                 self.write_failure = Some(WriteFailure { lost, retry_at: now + RETRY_DELAY });
-                earlier_failure
-                    .is_none()
-                    .then(|| FileEvent::Unwritable(sys::file::safe_directory::display_path(&self.path), error))
+                if earlier_failure.is_some() {
+                    return None;
+                }
+                Some(FileEvent::Unwritable(sys::file::safe_directory::display_path(&self.path), error))
             }
         }
     }
@@ -147,9 +148,13 @@ impl LogFile {
 
     /// How many bytes of `text` a killed logd has appended to a file that was in the state `mark` before.
     pub fn bytes_written(&self, mark: FileState, text: &[u8]) -> usize {
-        let known = fs::symlink_metadata(&self.path).ok().filter(|known| known.is_file() && known.ino() == mark.inode);
-        let more = known.map_or(0, |known| known.len().saturating_sub(mark.size));
-        usize::try_from(more).unwrap_or(text.len()).min(text.len())
+        let Ok(metadata) = fs::symlink_metadata(&self.path) else { return 0 };
+        if !metadata.is_file() || metadata.ino() != mark.inode {
+            return 0;
+        }
+
+        let growth = metadata.len().saturating_sub(mark.size);
+        usize::try_from(growth).unwrap_or(text.len()).min(text.len())
     }
 
     /// Appends the rest of a text whose beginning was written by a killed logd, as [`LogFile::bytes_written`] found.
@@ -216,7 +221,10 @@ impl LogFile {
 
     /// Opens the file, and creates it if it does not exist.
     fn open(&self) -> io::Result<File> {
-        self.path.parent().map_or(Ok(()), create_directory)?;
+        if let Some(directory) = self.path.parent() {
+            create_directory(directory)?;
+        }
+
         let mut options = OpenOptions::new();
         // The lines may contain secrets, so only root and its group can read them. O_NONBLOCK: a FIFO of this name must
         // not block logd.
@@ -259,8 +267,8 @@ fn with_suffix(path: &Path, end: &str) -> PathBuf {
 /// Removes an incomplete line from the end of the file, as a full disk leaves it. The file had `size` bytes before
 /// `text` was written. Returns how many whole lines of `text` it has.
 fn truncate_partial_line(file: &File, size: u64, text: &[u8]) -> u64 {
-    let written = file.metadata().map_or(0, |metadata| metadata.len().saturating_sub(size));
-    let written = text.get(..usize::try_from(written).unwrap_or(usize::MAX)).unwrap_or(text);
+    let growth = file.metadata().map_or(0, |metadata| metadata.len().saturating_sub(size));
+    let written = text.get(..usize::try_from(growth).unwrap_or(usize::MAX)).unwrap_or(text);
     let whole = written.iter().rposition(|&byte| byte == b'\n').map_or(0, |end| end + 1);
     match file.set_len(size + whole as u64) {
         Ok(()) => written.iter().filter(|&&byte| byte == b'\n').count() as u64,

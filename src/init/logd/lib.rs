@@ -140,8 +140,13 @@ pub fn run(arguments: impl Iterator<Item = OsString>) -> ExitCode {
 
     check_output_variable(&mut messages);
 
-    let open_writer = || StdoutWriter::open(Layout::new(sources, has_syslog_unit, output()), options.reader);
-    let mut writer = match options.stdout.then(open_writer).transpose() {
+    let opened = if options.stdout {
+        let layout = Layout::new(sources, has_syslog_unit, output());
+        StdoutWriter::open(layout, options.reader).map(Some)
+    } else {
+        Ok(None)
+    };
+    let mut writer = match opened {
         Ok(writer) => writer,
         // Without the thread nothing would be shown before logd exits. The pipes keep their lines for the next logd.
         Err(error) if matches!(error.raw_os_error(), Some(libc::EAGAIN | libc::ENOMEM)) => {
@@ -156,14 +161,7 @@ pub fn run(arguments: impl Iterator<Item = OsString>) -> ExitCode {
         }
     };
 
-    let inherited_stage = options.stage.map(|number| inherited::take(number).and_then(Stage::open));
-    if let Some(Err(error)) = &inherited_stage {
-        messages.push(format!(
-            "warning: unable to use the stage memfd: {}; unwritten lines are lost if logd is killed",
-            reason(error)
-        ));
-    }
-    let stage = inherited_stage.and_then(Result::ok).or_else(|| Stage::own().ok());
+    let stage = open_stage(options.stage, &mut messages);
 
     if let Some(writer) = &mut writer {
         writer.set_heartbeat(stage.as_ref().and_then(Stage::heartbeat));
@@ -187,6 +185,21 @@ pub fn run(arguments: impl Iterator<Item = OsString>) -> ExitCode {
 
     logd.run();
     ExitCode::SUCCESS
+}
+
+/// Opens the stage in the descriptor `number`, or else a private one. Adds a warning to `messages` if that descriptor
+/// is unusable.
+fn open_stage(number: Option<RawFd>, messages: &mut Vec<String>) -> Option<Stage> {
+    if let Some(number) = number {
+        match inherited::take(number).and_then(Stage::open) {
+            Ok(stage) => return Some(stage),
+            Err(error) => messages.push(format!(
+                "warning: unable to use the stage memfd: {}; unwritten lines are lost if logd is killed",
+                reason(&error)
+            )),
+        }
+    }
+    Stage::own().ok()
 }
 
 /// Adds a warning to `messages` if [`output::VARIABLE`] has an invalid value.
@@ -241,7 +254,7 @@ fn parse(arguments: impl Iterator<Item = OsString>) -> Result<Options, String> {
             "--console" => options.reader = Reader::Console,
             "--dir" => options.dir = arguments.next().ok_or("--dir needs a directory")?.into(),
             stage if stage.starts_with("--stage=") => {
-                let number = stage.strip_prefix("--stage=").and_then(descriptor);
+                let number = stage.strip_prefix("--stage=").and_then(parse_descriptor);
                 options.stage = Some(number.ok_or("--stage needs a descriptor")?);
             }
             option if option.starts_with('-') => return Err(format!("there is no option {option}")),
@@ -262,15 +275,15 @@ fn parse(arguments: impl Iterator<Item = OsString>) -> Result<Options, String> {
 fn parse_pipe(text: &str) -> Result<Pipe, String> {
     let wrong = || format!("{text} is not FD=NAME or FD=NAME:SIZE:KEEP");
     let (number, name) = text.split_once('=').ok_or_else(wrong)?;
-    let number = descriptor(number).ok_or_else(wrong)?;
+    let number = parse_descriptor(number).ok_or_else(wrong)?;
     let (name, bare) = name.strip_suffix(":bare").map_or((name, false), |name| (name, true));
 
     let (name, retention) = match name.split_once(':') {
         None => (name, Retention::default()),
         Some((name, retention)) => {
             let (size, keep) = retention.split_once(':').ok_or_else(wrong)?;
-            let size = count(size).filter(|size| *size > 0).ok_or_else(wrong)?;
-            let keep = count(keep).and_then(|keep| keep.try_into().ok()).ok_or_else(wrong)?;
+            let size = parse_digits(size).filter(|size| *size > 0).ok_or_else(wrong)?;
+            let keep = parse_digits(keep).and_then(|keep| keep.try_into().ok()).ok_or_else(wrong)?;
             (name, Retention { size, keep })
         }
     };
@@ -284,7 +297,7 @@ fn parse_pipe(text: &str) -> Result<Pipe, String> {
 }
 
 /// Parses a number that has only digits.
-fn count(text: &str) -> Option<u64> {
+fn parse_digits(text: &str) -> Option<u64> {
     if !text.bytes().all(|byte| byte.is_ascii_digit()) {
         return None;
     }
@@ -293,8 +306,8 @@ fn count(text: &str) -> Option<u64> {
 }
 
 /// Parses the number of a descriptor above 2.
-fn descriptor(text: &str) -> Option<RawFd> {
-    count(text).and_then(|number| number.try_into().ok()).filter(|number| *number > 2)
+fn parse_descriptor(text: &str) -> Option<RawFd> {
+    parse_digits(text).and_then(|number| number.try_into().ok()).filter(|number| *number > 2)
 }
 
 #[cfg(test)]

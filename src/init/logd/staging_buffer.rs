@@ -65,7 +65,7 @@ pub struct Slot(u64);
 #[derive(Debug)]
 pub struct SlotTable<'a> {
     stage: &'a Stage,
-    /// `None` if the slot is assigned.
+    /// The slot for each name in the stage; `None` once a pipe has taken it.
     known: BTreeMap<String, Option<Slot>>,
     /// The first slot that was never used.
     next: u64,
@@ -241,7 +241,8 @@ impl Stage {
 
     /// Records the state of the log file before the turn writes to it.
     pub fn mark(&self, mark: FileState) -> io::Result<()> {
-        self.set(TURN_OFFSET + FILE_STATE_OFFSET, &[1, mark.inode, mark.size])
+        let marked = 1;
+        self.set(TURN_OFFSET + FILE_STATE_OFFSET, &[marked, mark.inode, mark.size])
     }
 
     /// Completes the turn. `rest` is the partial line that remains.
@@ -253,7 +254,8 @@ impl Stage {
             let other = 1 - valid_buffer.min(1);
             self.file.write_all_at(rest, slot.buffer_at(other))?;
             // The new length is written first, and then the index that makes the buffer valid.
-            self.set(slot.at() + 8 * (1 + other), &[rest.len() as u64])?;
+            let length_offset = slot.at() + 8 * (1 + other);
+            self.set(length_offset, &[rest.len() as u64])?;
             self.set(slot.at(), &[other])?;
         }
         self.file.set_len(DATA_OFFSET)
@@ -419,7 +421,7 @@ mod tests {
     fn a_memfd_with_another_magic_is_refused() {
         let file = File::from(memory::file(c"test").expect("memory"));
         file.set_len(DATA_OFFSET).expect("grown");
-        assert!(Stage::open(file.try_clone().expect("a copy").into()).is_ok(), "half ready is as good as new");
+        assert!(Stage::open(file.try_clone().expect("a copy").into()).is_ok(), "a stage without a magic counts as new");
         file.write_all_at(b"not ours", 0).expect("written");
         assert!(Stage::open(file.into()).is_err());
     }

@@ -69,7 +69,8 @@ pub fn read(socket: &OwnedFd, buffer: &mut [u8]) -> Result<usize, Errno> {
     let started = Instant::now();
     for count in 0.. {
         let is_burst = count >= BURST_MESSAGES;
-        if lines.len() + 2 * MAX_MESSAGE_BYTES > buffer.len() || is_burst && started.elapsed() > MAX_READ_TIME {
+        let is_full = lines.len() + 2 * MAX_MESSAGE_BYTES > buffer.len();
+        if is_full || (is_burst && started.elapsed() > MAX_READ_TIME) {
             break;
         }
         let flags = if is_burst { MsgFlags::empty() } else { MsgFlags::MSG_DONTWAIT };
@@ -82,9 +83,10 @@ pub fn read(socket: &OwnedFd, buffer: &mut [u8]) -> Result<usize, Errno> {
         }
     }
 
-    let Some(target) = buffer.get_mut(..lines.len()).filter(|target| !target.is_empty()) else {
+    if lines.is_empty() {
         return Err(Errno::EAGAIN);
-    };
+    }
+    let target = buffer.get_mut(..lines.len()).ok_or(Errno::EAGAIN)?;
     target.copy_from_slice(&lines);
     Ok(lines.len())
 }
