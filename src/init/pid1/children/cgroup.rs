@@ -73,9 +73,11 @@ impl Cgroups {
             cgroups.remove_empty(|_| false);
 
             // The remaining cgroups have processes, which were started before a re-exec.
-            let names = cgroups.pending_removal.iter().cloned();
-            let counted = names.filter_map(|name| Some((cgroups.unit_path(&name)?, name)));
-            cgroups.oom_kills_at_start = counted.map(|(directory, name)| (name, count_oom_kills(&directory))).collect();
+            for name in &cgroups.pending_removal {
+                if let Some(directory) = cgroups.unit_path(name) {
+                    cgroups.oom_kills_at_start.insert(name.clone(), count_oom_kills(&directory));
+                }
+            }
         }
 
         cgroups
@@ -341,15 +343,6 @@ fn has_enabled_controllers(directory: &Path) -> bool {
 /// Returns a cgroup for the unit's next main process: the unit's own if it accepts processes, otherwise a `main-N`
 /// below it. `all_killed`: all processes in the unit's cgroup were killed.
 fn choose_cgroup(directory: &Path, all_killed: bool) -> PathBuf {
-    // Disables the controllers for the child cgroups of `target`, if its processes are gone or killed. Returns whether
-    // it accepts processes now.
-    let make_enterable = |target: &Path, all_killed: bool| {
-        if has_enabled_controllers(target) && (all_killed || !is_populated(target)) {
-            disable_controllers(target);
-        }
-        !has_enabled_controllers(target)
-    };
-
     let target = if make_enterable(directory, all_killed) {
         directory.to_owned()
     } else {
@@ -364,6 +357,15 @@ fn choose_cgroup(directory: &Path, all_killed: bool) -> PathBuf {
         let _ = write_control(&frozen.join("cgroup.freeze"), "0");
     }
     target
+}
+
+/// Disables the controllers for the child cgroups of `target`, if its processes are gone or killed. Returns whether it
+/// accepts processes now.
+fn make_enterable(target: &Path, all_killed: bool) -> bool {
+    if has_enabled_controllers(target) && (all_killed || !is_populated(target)) {
+        disable_controllers(target);
+    }
+    !has_enabled_controllers(target)
 }
 
 /// Whether there is a process in the cgroup or below it.

@@ -55,7 +55,8 @@ pub fn prepare_cgroups(appliance: bool, mounts: Option<String>) -> Delegation {
 
 /// Collects the facts for the verdict on the cgroup tree.
 fn facts(appliance: bool, root: &Path, mounts: Option<String>) -> Facts {
-    if !statfs(root).is_ok_and(|found| found.filesystem_type() == CGROUP2_SUPER_MAGIC) {
+    let is_version_2 = statfs(root).is_ok_and(|found| found.filesystem_type() == CGROUP2_SUPER_MAGIC);
+    if !is_version_2 {
         return Facts { appliance, mounted: is_mounted(MOUNT_POINT), ..Facts::default() };
     }
     let init = kernel_files::read_text(root.join(INIT_SCOPE).join("cgroup.procs")).unwrap_or_default();

@@ -68,16 +68,11 @@ impl ReadyFd {
         let mut bytes = [0; 512];
         let Some(from) = &self.read else { return ReadOutcome::End };
 
-        // Data that comes with descriptors is not read: PID 1 expects no descriptors, and would have to close them.
-        let mut try_read = || match received_fds::peek(from, &mut bytes, false)? {
-            PeekedMessage { has_descriptors: true, .. } => Ok(None),
-            PeekedMessage { length, .. } => {
-                descriptor::read_once(from, bytes.get_mut(..length).unwrap_or_default()).map(Some)
-            }
-        };
-
         // An error closes the descriptor, so a failed read is retried first.
-        let result = try_read().or_else(|errno| if would_block(errno) { Err(errno) } else { try_read() });
+        let result = match read_plain_data(from, &mut bytes) {
+            Err(errno) if !would_block(errno) => read_plain_data(from, &mut bytes),
+            result => result,
+        };
         match result {
             // The unit has passed descriptors.
             Ok(None) => ReadOutcome::Noise,
@@ -95,6 +90,16 @@ impl ReadyFd {
             Err(_) => ReadOutcome::End,
         }
     }
+}
+
+/// Reads from `socket`, and returns the number of bytes. Returns `None` and reads nothing if the data comes with
+/// descriptors: PID 1 expects none, and would have to close them.
+fn read_plain_data(socket: &OwnedFd, buffer: &mut [u8]) -> Result<Option<usize>, Errno> {
+    let PeekedMessage { length, has_descriptors, .. } = received_fds::peek(socket, buffer, false)?;
+    if has_descriptors {
+        return Ok(None);
+    }
+    descriptor::read_once(socket, buffer.get_mut(..length).unwrap_or_default()).map(Some)
 }
 
 /// Whether the error only means that there is no data yet. `poll` reports when there is.

@@ -36,6 +36,12 @@ pub fn prefers_kernel() -> bool {
     !log::log_enabled!(log::Level::Debug) && std::env::var_os(VARIABLE).is_none_or(|value| value != "loop")
 }
 
+/// Opens a pidfd for `pid`. Returns `EMFILE` if that would leave too few descriptors.
+fn open_pidfd(pid: i32) -> Result<Pidfd, Errno> {
+    let pidfd = Pidfd::of(pid)?;
+    if own_limits::is_scarce(&pidfd.as_fd()) { Err(Errno::EMFILE) } else { Ok(pidfd) }
+}
+
 pub type Pidfds = Vec<(i32, OwnedFd)>;
 
 /// The pidfds of our own processes, and whether the kernel reaps.
@@ -70,17 +76,16 @@ impl Reaping {
         let mut lacks_pidfd = false;
         // These pids are not reused yet: a child that exits now is reaped by the loop.
         let without_pidfd = pids.filter(|pid| process::is_child(*pid) && !held.iter().any(|(known, _)| known == pid));
-        let open = |pid| match Pidfd::of(pid)? {
-            descriptor if own_limits::is_scarce(&descriptor.as_fd()) => Err(Errno::EMFILE),
-            descriptor => Ok(descriptor),
-        };
-        let opened: Vec<(i32, Result<Pidfd, Errno>)> = without_pidfd.map(|pid| (pid, open(pid))).collect();
+        let opened: Vec<(i32, Result<Pidfd, Errno>)> = without_pidfd.map(|pid| (pid, open_pidfd(pid))).collect();
         let inherited = held.into_iter().map(|(pid, descriptor)| (pid, Ok(Pidfd::from(descriptor))));
 
         for (pid, descriptor) in inherited.chain(opened) {
-            match descriptor.and_then(|descriptor| reaping.watch(pid, &descriptor, false).map(|()| descriptor)) {
-                Ok(descriptor) => reaping.hold(pid, descriptor),
-                Err(_) => lacks_pidfd = true,
+            if let Ok(descriptor) = descriptor
+                && reaping.watch(pid, &descriptor, false).is_ok()
+            {
+                reaping.hold(pid, descriptor);
+            } else {
+                lacks_pidfd = true;
             }
         }
 
@@ -93,7 +98,8 @@ impl Reaping {
 
     /// Makes the loop reap the children that exit from now on.
     pub fn disable_kernel_reaping(&mut self) {
-        if std::mem::take(&mut self.kernel) {
+        if self.kernel {
+            self.kernel = false;
             signal::disable_kernel_reaping();
         }
         self.idle = false;
@@ -127,8 +133,9 @@ impl Reaping {
         }
 
         let descriptor = spawned.pidfd.take().map(|descriptor| descriptor.move_high(fd_slot));
+        let is_pid_tracked = self.pidfd_of(spawned.pid).is_some() || self.polled.start_time(spawned.pid).is_some();
         let watched = match &descriptor {
-            _ if self.of(spawned.pid).is_some() || self.polled.start_time(spawned.pid).is_some() => Err(Errno::EAGAIN),
+            _ if is_pid_tracked => Err(Errno::EAGAIN),
             Some(descriptor) => self.watch(spawned.pid, descriptor, true),
             None => Ok(()),
         };
@@ -154,7 +161,7 @@ impl Reaping {
     }
 
     /// The pidfd of `pid`, if PID 1 holds one.
-    fn of(&self, pid: i32) -> Option<&Pidfd> {
+    fn pidfd_of(&self, pid: i32) -> Option<&Pidfd> {
         self.index_of(pid).ok().and_then(|at| self.held.get(at)).map(|(_, descriptor)| descriptor)
     }
 
@@ -219,7 +226,7 @@ impl Reaping {
     /// How `pid` exited. Returns `None` if the exit is to be reported later, and `Some(None)` if the exit status is
     /// unknown. `is_last_report` says that epoll will not report this process again.
     fn exit_reason(&mut self, pid: i32, is_last_report: bool, now: Time) -> Option<Option<ExitReason>> {
-        let descriptor = self.of(pid)?;
+        let descriptor = self.pidfd_of(pid)?;
         let exit_reason = descriptor.exit_reason();
         // The exit of a child that is not reaped yet is reported later: here, or to the loop.
         if exit_reason.is_none() && process::is_child(pid) {
@@ -231,7 +238,9 @@ impl Reaping {
         // time.
         if exit_reason.is_none() && !is_last_report && pidfd::reports_exit_status() {
             let mut hangup_only = EpollEvent::new(EpollFlags::empty(), u64::from(pid.unsigned_abs()));
-            if self.epoll.as_ref().is_some_and(|epoll| epoll.modify(descriptor, &mut hangup_only).is_ok()) {
+            if let Some(epoll) = &self.epoll
+                && epoll.modify(descriptor, &mut hangup_only).is_ok()
+            {
                 self.unreaped.push((pid, now + PARENT_REAP_TIMEOUT));
                 return None;
             }
@@ -264,7 +273,7 @@ impl Reaping {
 
     /// Sends `signal` to our process `pid`.
     pub fn signal(&self, pid: i32, signal: i32) -> Result<(), Errno> {
-        match self.of(pid) {
+        match self.pidfd_of(pid) {
             Some(descriptor) => descriptor.send(signal),
             None if self.polled.is_reused(pid) => Err(Errno::ESRCH),
             None => signal::send(pid, signal),
@@ -274,7 +283,7 @@ impl Reaping {
     /// Sends `signal` to the process group that our process `pid` leads. If there is no such group, the process gets
     /// the signal itself: it is about to create its group, or has left it. With `has_exited`, only the group is tried.
     pub fn signal_group(&self, pid: i32, signal: i32, has_exited: bool) -> Result<(), Errno> {
-        let sent = match self.of(pid).map(|descriptor| descriptor.send_group(signal)) {
+        let sent = match self.pidfd_of(pid).map(|descriptor| descriptor.send_group(signal)) {
             None if self.polled.is_reused(pid) => Err(Errno::ESRCH),
             // An adopted process has a pidfd from Linux 5.3 on, but before 6.9 a pidfd cannot signal a group.
             None | Some(Err(Errno::EINVAL)) => signal::send_group(pid, signal),
@@ -309,11 +318,11 @@ impl Reaping {
 
     /// The number of the pidfd of `pid`, for the program that takes over.
     pub fn pidfd_number(&self, pid: i32) -> Option<RawFd> {
-        self.of(pid).map(|descriptor| descriptor.as_fd().as_raw_fd())
+        self.pidfd_of(pid).map(|descriptor| descriptor.as_fd().as_raw_fd())
     }
 
     /// Whether `pid` is a process of ours whose exit is not reported yet: it has a pidfd, is polled, or is our child.
     pub fn knows(&self, pid: i32) -> bool {
-        self.of(pid).is_some() || self.polled.start_time(pid).is_some() || process::is_child(pid)
+        self.pidfd_of(pid).is_some() || self.polled.start_time(pid).is_some() || process::is_child(pid)
     }
 }

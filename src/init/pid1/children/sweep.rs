@@ -108,10 +108,10 @@ impl Sweep {
             return None;
         };
 
-        // `is_child` excludes a child that the kernel is reaping: it is still listed for a moment, but its exit is
-        // never reported.
         let is_foreign =
             |pid: i32| self.foreign.iter().any(|child| child.pid == pid && start_time(pid) == Some(child.started));
+        // `is_child` excludes a child that the kernel is reaping: it is still listed for a moment, but its exit is
+        // never reported.
         let is_target = |pid: &i32| !spared(*pid) && !is_foreign(*pid) && process::is_child(*pid);
         self.left = children.into_iter().filter(is_target).collect();
 

@@ -23,7 +23,10 @@ fn has_mark(pid: i32, name: &str) -> bool {
 
 /// Whether PID 1 can read the file `path` without blocking on a server, a further disk or a pipe.
 fn is_nonblocking(path: &Path) -> bool {
-    table_loader::nonblocking_file_type(path).map_or_else(|| mount::is_local_file(path), |kind| kind == SFlag::S_IFREG)
+    match table_loader::nonblocking_file_type(path) {
+        Some(kind) => kind == SFlag::S_IFREG,
+        None => mount::is_local_file(path),
+    }
 }
 
 /// The maximum number of times that the processes are listed again because some have exited in the meantime. A daemon
@@ -144,15 +147,16 @@ impl Node {
             let pids = match self.cgroups.root_path() {
                 Some(_) => self.cgroups.members(&unit.name).unwrap_or_default(),
                 None => {
-                    let is_marked = |pid: &i32| match mark::of_process(*pid) {
-                        Some(found) => found.contains(&Some(mark)),
-                        None => {
-                            ended.insert(*pid);
-                            false
+                    let mut roots = Vec::new();
+                    for &pid in orphans.get(self) {
+                        match mark::of_process(pid) {
+                            Some(marks) if marks.contains(&Some(mark)) => roots.push(pid),
+                            Some(_) => {}
+                            None => drop(ended.insert(pid)),
                         }
-                    };
-                    let marked: Vec<i32> = orphans.get(self).iter().copied().filter(is_marked).collect();
-                    descendants(marked.into_iter().chain(main).collect())
+                    }
+                    roots.extend(main);
+                    descendants(roots)
                 }
             };
 
@@ -186,7 +190,10 @@ impl Node {
         orphans: &mut Orphans,
     ) -> Result<Option<NewMainProcess>, ()> {
         let file = self.machine.unit(id).and_then(|unit| unit.attributes.pid_file.as_deref()).map(Path::new);
-        let pid_from_file = file.filter(|file| !members.is_empty() && is_nonblocking(file)).and_then(pid_file::read);
+        let pid_from_file = match file {
+            Some(file) if !members.is_empty() && is_nonblocking(file) => pid_file::read(file),
+            _ => None,
+        };
 
         let claim = |member: &Member| {
             let joined = member.group == group.0;
@@ -197,11 +204,15 @@ impl Node {
 
         // Only a child of PID 1 can become the main process. The best claim wins, then the oldest process.
         let claims = members.iter().filter_map(|member| Some((claim(member)?, member.started, member.pid)));
-        let first = claims.filter(|(.., pid)| orphans.get(self).contains(pid)).min().map(|(.., pid)| pid);
-        let new_main = first.and_then(|pid| Some(NewMainProcess { pid: Pid(pid), group: Pid(self.track(id, pid)?) }));
+        let best = claims.filter(|(.., pid)| orphans.get(self).contains(pid)).min();
+        if let Some((.., pid)) = best
+            && let Some(new_group) = self.track(id, pid)
+        {
+            return Ok(Some(NewMainProcess { pid: Pid(pid), group: Pid(new_group) }));
+        }
 
-        let all_exist = || members.iter().all(|member| Member::exists(member.pid, member.started));
-        if new_main.is_some() || all_exist() { Ok(new_main) } else { Err(()) }
+        let all_exist = members.iter().all(|member| Member::exists(member.pid, member.started));
+        if all_exist { Ok(None) } else { Err(()) }
     }
 
     /// Finds the processes that a main process has left behind, and sends them the stop signal if `scope` says so.
@@ -268,10 +279,11 @@ impl Node {
     /// cases: it is a former main process, which has named a successor, or it is a process of the unit that PID 1 has
     /// not created. Any other process reused the pid after the group was gone.
     fn group_is_alive(&self, id: UnitId, group: Pid) -> bool {
-        group_has_process(group).unwrap_or_else(|| match self.processes.contains_key(&group.0) {
-            true => !self.is_tracked(group.0),
-            false => process::group(group.0) == Some(group.0) && self.is_marked(id, group.0),
-        })
+        match group_has_process(group) {
+            Some(has_process) => has_process,
+            None if self.processes.contains_key(&group.0) => !self.is_tracked(group.0),
+            None => process::group(group.0) == Some(group.0) && self.is_marked(id, group.0),
+        }
     }
 
     /// Whether `pid` is in the unit's cgroup or, if the unit has none, has the unit's mark.
@@ -317,7 +329,11 @@ impl Node {
     /// The process group of `pid`, if `pid` is a process of the unit that PID 1 has not created.
     pub(crate) fn group_of_member(&self, id: UnitId, pid: i32) -> Option<i32> {
         let unit = self.machine.unit(id)?;
-        let group = process::group(pid).filter(|group| *group > 1 && !self.processes.contains_key(&pid))?;
+        let group = process::group(pid)?;
+        if group <= 1 || self.processes.contains_key(&pid) {
+            return None;
+        }
+
         let joined = self.machine.main_group(id) == Some(Pid(group));
         let belongs = self.cgroups.has(&unit.name, pid).unwrap_or_else(|| joined || self.is_marked(id, pid));
         // PID 1's own group is never returned, because a signal to it would reach PID 1.

@@ -50,7 +50,9 @@ impl Child {
 
     /// Prepares for reaping by the kernel. Returns whether that has succeeded.
     pub fn open_pidfd(&mut self) -> bool {
-        self.pidfd = self.pidfd.take().or_else(|| Pidfd::of(self.pid).ok());
+        if self.pidfd.is_none() {
+            self.pidfd = Pidfd::of(self.pid).ok();
+        }
         self.pidfd.is_some()
     }
 
@@ -85,8 +87,12 @@ impl Child {
 
     /// How it has exited, if the last sleep of `wait` has found it reaped.
     pub fn reaped_by_kernel(&self, wait: &Wait) -> Option<ExitReason> {
+        let pidfd = self.pidfd.as_ref()?;
+        if !wait.ready(pidfd.as_fd().as_raw_fd()) {
+            return None;
+        }
         // If the call fails, the pidfd is still ready in the next turn.
-        self.pidfd.as_ref().filter(|pidfd| wait.ready(pidfd.as_fd().as_raw_fd()))?.exit_reason()
+        pidfd.exit_reason()
     }
 
     /// Returns the result of the exec. `None` while it is pending, and after it has been returned once.
@@ -112,22 +118,27 @@ impl Child {
     /// Sends `signal`. If the process has no group, it gets the signal itself: it is about to create its group, or has
     /// left it.
     pub fn signal(&self, Signal(number): Signal, to: Recipient) {
-        let to_process = || match &self.pidfd {
-            Some(pidfd) => pidfd.send(number),
-            None => signal::send(self.pid, number),
-        };
-        let to_group = || match &self.pidfd {
-            Some(pidfd) => pidfd.send_group(number),
-            None => signal::send_group(self.pid, number),
-        };
-
         let sent = match to {
-            Recipient::Child => to_process(),
-            Recipient::Group => match to_group() {
-                Err(Errno::ESRCH) => to_process(),
+            Recipient::Child => self.signal_process(number),
+            Recipient::Group => match self.signal_group(number) {
+                Err(Errno::ESRCH) => self.signal_process(number),
                 sent => sent,
             },
         };
         refused_signals::report(self.pid, sent);
+    }
+
+    fn signal_process(&self, number: i32) -> Result<(), Errno> {
+        match &self.pidfd {
+            Some(pidfd) => pidfd.send(number),
+            None => signal::send(self.pid, number),
+        }
+    }
+
+    fn signal_group(&self, number: i32) -> Result<(), Errno> {
+        match &self.pidfd {
+            Some(pidfd) => pidfd.send_group(number),
+            None => signal::send_group(self.pid, number),
+        }
     }
 }

@@ -187,12 +187,7 @@ impl Wrapper {
     /// Creates the process of the command, if that is still to be done.
     fn start(&mut self) {
         let Some(launch) = &self.launch else { return };
-        let started = launch.program().and_then(|mut program| {
-            self.compat().prepare(&mut program);
-            Child::start(program)
-        });
-
-        match started {
+        match self.spawn_command(launch) {
             Ok(child) => {
                 self.compat().log_start(&child);
                 self.command = Command::Running(child);
@@ -201,6 +196,12 @@ impl Wrapper {
             }
             Err(errno) => self.handle_failed_fork(unit::Errno(errno as i32)),
         }
+    }
+
+    fn spawn_command(&self, launch: &Launch) -> Result<Child, Errno> {
+        let mut program = launch.program()?;
+        self.compat().prepare(&mut program);
+        Child::start(program)
     }
 
     fn handle_failed_fork(&mut self, errno: unit::Errno) {
@@ -355,7 +356,8 @@ impl Wrapper {
         self.shutdown = Some(Shutdown::begin(time(), self.limits, matches!(self.command, Command::Running(_))));
 
         // From now on the exit of every child counts.
-        if std::mem::take(&mut self.kernel_reaps) {
+        if self.kernel_reaps {
+            self.kernel_reaps = false;
             signal::disable_kernel_reaping();
         }
     }
@@ -365,7 +367,8 @@ impl Wrapper {
         let Command::Running(child) = &mut self.command else { return };
         let Some(outcome) = child.read_exec_outcome() else { return };
 
-        Compat(&self.wrap).log_exec(child, outcome.as_ref().err().map(|error| Errno::from_raw(error.errno.0)));
+        let failure = outcome.as_ref().err().map(|error| Errno::from_raw(error.errno.0));
+        Compat(&self.wrap).log_exec(child, failure);
         if let Err(error) = outcome {
             self.wrap.not_run = true;
             log::error!("{}", messages::command_not_started(&child.program, &error));
@@ -463,7 +466,10 @@ impl Wrapper {
 
         // Listing the children takes time, and the command's status must not be lost meanwhile.
         self.save_progress();
-        self.sweep.signal(signal.0, |_| false).map_or_else(sweep::any_process_left, |left| left > 0)
+        match self.sweep.signal(signal.0, |_| false) {
+            Some(left) => left > 0,
+            None => sweep::any_process_left(),
+        }
     }
 
     /// The exit status of PID 1, which is that of the command. If the command has not exited or never started, the

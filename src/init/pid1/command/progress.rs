@@ -37,11 +37,14 @@ impl Progress {
         }
 
         if let Some(began) = fields.next()? {
+            let repeats = fields.next()??;
+            let step_index = usize::try_from(fields.next()??).ok()?;
+            let deadline = fields.next()??;
             progress.shutdown = Some(Shutdown {
                 began: Time::from_nanos(began),
-                repeats: fields.next()??.min(2).try_into().ok()?,
-                step: *Step::ALL.get(usize::try_from(fields.next()??).ok()?)?,
-                deadline: Time::from_nanos(fields.next()??),
+                repeats: repeats.min(2).try_into().ok()?,
+                step: *Step::ALL.get(step_index)?,
+                deadline: Time::from_nanos(deadline),
             });
         }
         Some(progress)
@@ -58,10 +61,16 @@ impl fmt::Display for Progress {
             out.write_str(":")?;
         }
 
-        let shutdown = self.shutdown.map(|Shutdown { began, repeats, step, deadline }| {
-            [began.nanos(), repeats.into(), step as u64, deadline.nanos()]
-        });
-        self.faults.iter().chain(shutdown.iter().flatten()).try_for_each(|number| write!(out, "{number}:"))
+        for time in self.faults {
+            write!(out, "{time}:")?;
+        }
+
+        if let Some(Shutdown { began, repeats, step, deadline }) = self.shutdown {
+            for number in [began.nanos(), repeats.into(), step as u64, deadline.nanos()] {
+                write!(out, "{number}:")?;
+            }
+        }
+        Ok(())
     }
 }
 

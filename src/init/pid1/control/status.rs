@@ -191,12 +191,14 @@ impl StatusWriter {
     /// Requests the status: the next [`StatusWriter::refresh`] writes the document even without a change, and prints
     /// the table unless `quiet`. Repeated requests are answered together, so they do not fill the log.
     pub fn ask(&mut self, quiet: bool) {
-        self.asked = Some(!quiet || self.asked.unwrap_or(false));
+        let prints_table = !quiet || self.asked == Some(true);
+        self.asked = Some(prints_table);
     }
 
     /// When the next request may be answered.
     fn answer_due(&self) -> Time {
-        let interval = if self.asked == Some(false) { self.prompt_interval } else { MIN_WRITE_INTERVAL };
+        let is_quiet = self.asked == Some(false);
+        let interval = if is_quiet { self.prompt_interval } else { MIN_WRITE_INTERVAL };
         self.answered.map_or(Time::ZERO, |answered| answered + interval)
     }
 
@@ -241,8 +243,13 @@ impl StatusWriter {
             );
         }
 
-        self.pause = if written.is_ok() { MIN_RETRY_DELAY } else { MAX_RETRY_DELAY.min(self.pause.saturating_mul(2)) };
-        self.retry = written.is_err().then(|| now + self.pause);
+        if written.is_ok() {
+            self.pause = MIN_RETRY_DELAY;
+            self.retry = None;
+        } else {
+            self.pause = MAX_RETRY_DELAY.min(self.pause.saturating_mul(2));
+            self.retry = Some(now + self.pause);
+        }
         self.due = self.retry;
     }
 }

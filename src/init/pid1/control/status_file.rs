@@ -97,11 +97,14 @@ impl StatusFile {
 
 fn write_new(path: &Path, text: &str) -> io::Result<()> {
     let create = || open(path, File::options().create_new(true));
-    let mut file = create().or_else(|error| match error.kind() {
+    let mut file = match create() {
         // The file is left from a write that failed for lack of space, or belongs to another process.
-        ErrorKind::AlreadyExists => fs::remove_file(path).and_then(|()| create()),
-        _ => Err(error),
-    })?;
+        Err(error) if error.kind() == ErrorKind::AlreadyExists => {
+            fs::remove_file(path)?;
+            create()?
+        }
+        created => created?,
+    };
     file.write_all(text.as_bytes())
 }
 

@@ -31,8 +31,11 @@ pub fn arm(platform: Platform, foreign: &[ForeignChild]) {
     let foreign = foreign.to_vec();
     std::panic::set_hook(Box::new(move |panic| {
         crate::logs::logger::to_console();
-        let cause = panic.payload();
-        let cause = cause.downcast_ref::<&str>().copied().or(cause.downcast_ref::<String>().map(String::as_str));
+        let payload = panic.payload();
+        let cause = match payload.downcast_ref::<&str>() {
+            Some(text) => Some(*text),
+            None => payload.downcast_ref::<String>().map(String::as_str),
+        };
         let at = panic.location().map_or_else(String::new, |at| format!(" at {}:{}", at.file(), at.line()));
 
         let next = if reexec::can_resume() {
@@ -101,7 +104,10 @@ pub fn reap(platform: Platform, foreign: Vec<ForeignChild>) -> u8 {
 
         if let Some(until) = deadline {
             let wanted = if killing { SIGKILL } else { SIGTERM };
-            let all_gone = sweep.signal(wanted, |_| false).map_or_else(|| !sweep::any_process_left(), |left| left == 0);
+            let all_gone = match sweep.signal(wanted, |_| false) {
+                Some(left) => left == 0,
+                None => !sweep::any_process_left(),
+            };
             if all_gone {
                 break;
             }

@@ -109,12 +109,18 @@ pub(crate) fn assemble(table: Table, logd: Option<&str>, command: &[OsString]) -
     table.with_main(command.iter().map(|word| word.to_string_lossy().into_owned()).collect())
 }
 
+/// The path of our program. Without `/proc` it is `argv[0]`, if that has a directory.
+fn own_program_path() -> Option<PathBuf> {
+    if let Ok(path) = fs::read_link("/proc/self/exe") {
+        return Some(path);
+    }
+    let name = PathBuf::from(arguments::own_name());
+    if name.components().count() > 1 { Some(name) } else { None }
+}
+
 /// Finds the program `logd`, beside our own program or in `PATH`.
 fn find_logd() -> Option<String> {
-    // Without `/proc`, our program's directory is taken from `argv[0]`, if that is a path.
-    let from_argv = || Some(PathBuf::from(arguments::own_name())).filter(|own| own.components().count() > 1);
-    let own = fs::read_link("/proc/self/exe").ok().or_else(from_argv);
-    let beside = own.and_then(|own| Some(own.parent()?.join("logd")));
+    let beside = own_program_path().and_then(|own| Some(own.parent()?.join("logd")));
     let found = beside.filter(|path| path.is_file()).or_else(|| first_in_path("logd"));
     if found.is_none() {
         log::warn!(
@@ -130,7 +136,8 @@ fn warn_of_other_initctl(ours: &str) {
     let Some(first) = first_in_path("initctl").filter(|first| first != Path::new(ours)) else { return };
     // A file of the same length is taken for a copy of our `initctl`, or for a link to it.
     let length = |path: &Path| fs::metadata(path).map(|file| file.len()).ok();
-    if length(Path::new(ours)).is_some_and(|own| Some(own) != length(&first)) {
+    let Some(own_length) = length(Path::new(ours)) else { return };
+    if length(&first) != Some(own_length) {
         log::warn!(
             "{} comes before {ours} in PATH, so a healthcheck with initctl asks another program; delete that file, or \
              install ours in /usr/local/bin",

@@ -95,16 +95,7 @@ fn attempt(action: &BootAction, modules: &mut Modules) -> Result<(), String> {
     match action {
         BootAction::Mount { source, target, fstype, flags, data, newer } => {
             let flags = flags.iter().fold(MsFlags::empty(), |all, flag| all | bit(*flag));
-            let mount_with = |count| {
-                let options = [*data].into_iter().chain(newer.iter().take(count).copied());
-                let options: Vec<_> = options.filter(|option| !option.is_empty()).collect();
-                mount_one(source, target, fstype, flags, &options.join(","))
-            };
-            // An older kernel refuses an unknown option with EINVAL. So try all `newer` options, then one fewer each
-            // time.
-            let is_understood = |result: &Result<(), Errno>| *result != Err(Errno::EINVAL);
-            let with_newer_options = (1..=newer.len()).rev().map(mount_with).find(is_understood);
-            match with_newer_options.unwrap_or_else(|| mount_with(0)) {
+            match mount_with_known_options(source, target, fstype, flags, data, newer) {
                 // The same file system is already mounted there.
                 Ok(()) | Err(Errno::EBUSY) => Ok(()),
                 Err(errno) => Err(format!("unable to mount {fstype} on {target}: {}", errno.desc())),
@@ -132,11 +123,34 @@ fn attempt(action: &BootAction, modules: &mut Modules) -> Result<(), String> {
     }
 }
 
+/// Mounts with the options `data` and `newer`. An older kernel refuses an unknown option with EINVAL. The mount is then
+/// tried again without the last of `newer`, until none is left.
+fn mount_with_known_options(
+    source: &str,
+    target: &str,
+    fstype: &str,
+    flags: MsFlags,
+    data: &str,
+    mut newer: &[&str],
+) -> Result<(), Errno> {
+    loop {
+        let options = std::iter::once(data).chain(newer.iter().copied());
+        let options: Vec<&str> = options.filter(|option| !option.is_empty()).collect();
+        let result = mount_one(source, target, fstype, flags, &options.join(","));
+
+        match newer {
+            [fewer @ .., _] if result == Err(Errno::EINVAL) => newer = fewer,
+            _ => return result,
+        }
+    }
+}
+
 /// Mounts a file system, and creates the mount point if it is missing.
 fn mount_one(source: &str, target: &str, fstype: &str, flags: MsFlags, data: &str) -> Result<(), Errno> {
     // If this fails, the mount fails, too, and reports the cause.
     drop(DirBuilder::new().mode(0o755).create(target));
-    mount(Some(source), target, Some(fstype), flags, Some(data).filter(|data| !data.is_empty()))
+    let data = if data.is_empty() { None } else { Some(data) };
+    mount(Some(source), target, Some(fstype), flags, data)
 }
 
 const fn bit(flag: MountFlag) -> MsFlags {
@@ -202,11 +216,11 @@ impl Modules {
         let path = format!("{}/modules.dep", self.directory);
         // Some kernels come without a list of built-in modules.
         let builtin = fs::read_to_string(format!("{}/modules.builtin", self.directory)).unwrap_or_default();
-        let index = release
-            .map_err(|error| format!("/proc/sys/kernel/osrelease: {error}"))
-            .and_then(|_| fs::read_to_string(&path).map_err(|error| format!("{path}: {error}")))
-            .map(|dep| Index::parse(&dep, &builtin));
-        self.index = Some(index);
+        let dependencies = match release {
+            Ok(_) => fs::read_to_string(&path).map_err(|error| format!("{path}: {error}")),
+            Err(error) => Err(format!("/proc/sys/kernel/osrelease: {error}")),
+        };
+        self.index = Some(dependencies.map(|text| Index::parse(&text, &builtin)));
     }
 }
 

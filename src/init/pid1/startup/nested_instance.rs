@@ -56,12 +56,12 @@ fn table_of(pid: i32) -> Option<PathBuf> {
     match options.units {
         Some(file) => Some(fs::read_link(format!("/proc/{pid}/cwd")).ok()?.join(file)),
         None if options.reads_default_table => Some(table_files::TABLE_FILE.into()),
-        // Only PID 1 reads the default table unasked. If it has a command, it may have found no table at startup: the command
-        // may be an entrypoint that wrote the table later.
-        None => {
-            let has_no_table = || options.wrap.pause || (!options.command.is_empty() && !holds_lock(pid));
-            (pid == 1 && !has_no_table()).then(|| table_files::TABLE_FILE.into())
-        }
+        // Only PID 1 reads the default table unasked.
+        None if pid != 1 || options.wrap.pause => None,
+        // With a command, it may have found no table at startup: the command may be an entrypoint that wrote the table
+        // later.
+        None if !options.command.is_empty() && !holds_lock(pid) => None,
+        None => Some(table_files::TABLE_FILE.into()),
     }
 }
 

@@ -22,8 +22,11 @@ pub fn chosen_file(options: &Options) -> Option<PathBuf> {
 /// # Errors
 /// The exit status.
 pub fn refuse_nesting(options: &Options) -> Result<(), u8> {
-    let file = chosen_file(options).or_else(|| options.reads_default_table.then(|| TABLE_FILE.into()));
-    let Some(file) = file else { return Ok(()) };
+    let file = match chosen_file(options) {
+        Some(file) => file,
+        None if options.reads_default_table => PathBuf::from(TABLE_FILE),
+        None => return Ok(()),
+    };
     if process::own_pid() == 1 {
         return Ok(());
     }

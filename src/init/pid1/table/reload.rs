@@ -54,11 +54,16 @@ impl Node {
         // Save that the reading has ended. Otherwise, if the new table crashed PID 1, the next program would read it
         // again.
         self.save_snapshot();
-        match reader.result(how).map_err(Refusal::Files).and_then(|found| self.reload(found)) {
+        let outcome = match reader.result(how) {
+            Ok(found) => self.reload(found),
+            Err(cause) => Err(Refusal::Files(cause)),
+        };
+        match outcome {
             Ok(differences) => self.reloaded(&differences),
             Err(refusal) => self.not_reloaded(&refusal),
         }
-        if std::mem::take(&mut self.state.read_again) {
+        if self.state.read_again {
+            self.state.read_again = false;
             self.request_reload();
         }
         true
@@ -177,12 +182,12 @@ impl Node {
 
 /// Counts the units by what the reload does to them: `1 added, 2 restarted`.
 fn summary(differences: &[Difference]) -> String {
-    let count = |fate| differences.iter().filter(|found| found.fate == fate).count();
-    let counted: Vec<String> = ReloadEffect::ALL
-        .iter()
-        .map(|fate| (count(*fate), fate))
-        .filter(|(count, fate)| *count > 0 && **fate != ReloadEffect::Same)
-        .map(|(count, fate)| format!("{count} {fate}"))
-        .collect();
+    let mut counted = Vec::new();
+    for fate in ReloadEffect::ALL.iter().filter(|fate| **fate != ReloadEffect::Same) {
+        let count = differences.iter().filter(|found| found.fate == *fate).count();
+        if count > 0 {
+            counted.push(format!("{count} {fate}"));
+        }
+    }
     if counted.is_empty() { "nothing changed".to_owned() } else { counted.join(", ") }
 }

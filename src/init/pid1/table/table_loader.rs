@@ -79,11 +79,7 @@ impl Host {
 
         let is_nonblocking = are_nonblocking(chosen);
         let chosen: Option<PathBuf> = chosen.map(Path::to_owned);
-        let read = move || {
-            let texts =
-                table_files::texts(chosen.as_deref()).map_err(|text| vec![format!("{text}; nothing was started")])?;
-            if texts.is_empty() { Ok(None) } else { table_files::table(&texts).map(|table| Some((table, texts))) }
-        };
+        let read = move || read_and_parse(chosen.as_deref());
         let parsed = if is_nonblocking { read() } else { self.in_worker(read)? };
         let Some((table, texts)) = parsed.map_err(Failure::Mistakes)? else { return Ok(None) };
         warn_if_empty(&table, &texts);
@@ -170,6 +166,17 @@ impl Host {
     }
 }
 
+/// Reads and parses the file `chosen`, or the usual files; `None` if there are none. May block on a disk.
+fn read_and_parse(chosen: Option<&Path>) -> Result<Option<(Table, FileTexts)>, Vec<String>> {
+    let texts = table_files::texts(chosen).map_err(|text| vec![format!("{text}; nothing was started")])?;
+    if texts.is_empty() {
+        return Ok(None);
+    }
+
+    let table = table_files::table(&texts)?;
+    Ok(Some((table, texts)))
+}
+
 /// Warns if the table has no unit.
 pub fn warn_if_empty(table: &Table, texts: &FileTexts) {
     if table.units.is_empty() {
@@ -190,14 +197,17 @@ fn are_nonblocking(chosen: Option<&Path>) -> bool {
     if let Some(path) = chosen {
         return std::path::absolute(path).is_ok_and(|path| is_nonblocking(&path));
     }
+    if !is_nonblocking(Path::new(table_files::TABLE_FILE)) {
+        return false;
+    }
+
     let drop_in_directory = Path::new(table_files::DROP_IN_DIRECTORY);
-    let drop_ins_are_nonblocking = || {
-        std::fs::read_dir(drop_in_directory)
-            .is_ok_and(|entries| entries.flatten().all(|entry| is_nonblocking(&entry.path())))
-    };
-    is_nonblocking(Path::new(table_files::TABLE_FILE))
-        && nonblocking_file_type(drop_in_directory)
-            .is_some_and(|found| found == SFlag::empty() || drop_ins_are_nonblocking())
+    let Some(file_type) = nonblocking_file_type(drop_in_directory) else { return false };
+    if file_type == SFlag::empty() {
+        return true;
+    }
+    let Ok(entries) = std::fs::read_dir(drop_in_directory) else { return false };
+    entries.flatten().all(|entry| is_nonblocking(&entry.path()))
 }
 
 /// The type of the file `path`, found without blocking; no bits if it does not exist. `None` if it is neither on the

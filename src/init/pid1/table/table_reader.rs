@@ -99,10 +99,10 @@ impl Reader {
 
         let mut bytes = Vec::new();
         let mut file = File::from(self.found);
+        file.seek(SeekFrom::Start(0)).map_err(|error| logger::cause(&error))?;
         // Texts in UTF-16 are larger in UTF-8, and the result also contains the reasons for skipped units.
-        let read =
-            file.seek(SeekFrom::Start(0)).and_then(|_| file.take(4 * MAX_TABLE_BYTES as u64).read_to_end(&mut bytes));
-        read.map_err(|error| logger::cause(&error))?;
+        let max_bytes = 4 * MAX_TABLE_BYTES as u64;
+        file.take(max_bytes).read_to_end(&mut bytes).map_err(|error| logger::cause(&error))?;
 
         let text = std::str::from_utf8(&bytes).unwrap_or_default();
         let found: ReadResult =
