@@ -27,8 +27,9 @@ impl Wait {
     /// Adds `fd`, to wait until it is `readable`, `writable`, or either. Returns its index, for [`Wait::found`] and
     /// [`Wait::broken`].
     pub fn watch(&mut self, fd: RawFd, readable: bool, writable: bool) -> usize {
-        let events = if readable { libc::POLLIN } else { 0 } | if writable { libc::POLLOUT } else { 0 };
-        self.slots.push(libc::pollfd { fd, events, revents: 0 });
+        let read_event = if readable { libc::POLLIN } else { 0 };
+        let write_event = if writable { libc::POLLOUT } else { 0 };
+        self.slots.push(libc::pollfd { fd, events: read_event | write_event, revents: 0 });
         self.slots.len() - 1
     }
 

@@ -41,7 +41,8 @@ const CORE_DUMP_BIT: i32 = 0x80;
 pub fn zombie_exit_reason(pid: i32) -> Option<ExitReason> {
     let status = ProcStat::parse(&kernel_files::process_stat(pid)).filter(|stat| stat.has_exited)?.wait_status?;
     // The status reads 0 if we lack ptrace access to the process. In that case this link cannot be read either.
-    fs::read_link(format!("/proc/{pid}/ns/user")).ok().map(|_| decode_wait_status(status))
+    fs::read_link(format!("/proc/{pid}/ns/user")).ok()?;
+    Some(decode_wait_status(status))
 }
 
 /// A child that has exited, and how. The child is not reaped. `None` if there is none.
@@ -150,14 +151,17 @@ pub fn of_thread(id: i32) -> i32 {
 /// The pid in the line `key` of `/proc/PID/status`.
 fn pid_in_status(pid: i32, key: &str) -> Option<i32> {
     let status = kernel_files::read_text(format!("/proc/{pid}/status"))?;
-    status.lines().find_map(|line| line.strip_prefix(key))?.trim().parse().ok().filter(|pid| *pid > 0)
+    let value = status.lines().find_map(|line| line.strip_prefix(key))?;
+    value.trim().parse().ok().filter(|pid| *pid > 0)
 }
 
 /// Our parent, its parent, and so on, as far as they are visible in this pid namespace.
 pub fn ancestors() -> Vec<i32> {
+    let own_parent = parent();
+    let first = if own_parent > 0 { Some(own_parent) } else { None };
     let parent_of = |pid: &i32| pid_in_status(*pid, "PPid:");
     // The length is limited, because a pid that is reused meanwhile may close a cycle.
-    std::iter::successors(Some(parent()).filter(|pid| *pid > 0), parent_of).take(MAX_ANCESTORS).collect()
+    std::iter::successors(first, parent_of).take(MAX_ANCESTORS).collect()
 }
 
 /// Identifies the pid namespace of `pid`, or our own. No other namespace on any machine has the same name while this
@@ -166,8 +170,10 @@ pub fn ancestors() -> Vec<i32> {
 /// # Errors
 /// `/proc` cannot be read.
 pub fn namespace(pid: Option<i32>) -> io::Result<String> {
-    let (process, root) =
-        pid.map_or(("self".to_owned(), String::new()), |pid| (pid.to_string(), format!("/proc/{pid}/root")));
+    let (process, root) = match pid {
+        Some(pid) => (pid.to_string(), format!("/proc/{pid}/root")),
+        None => ("self".to_owned(), String::new()),
+    };
     let link = fs::read_link(format!("/proc/{process}/ns/pid"))?;
     let boot = fs::read_to_string(format!("{root}/proc/sys/kernel/random/boot_id")).unwrap_or_default();
     Ok(format!("{} {}", boot.trim(), link.display()))

@@ -33,17 +33,20 @@ pub fn open_and_read(path: impl AsRef<Path>) -> Option<(File, Vec<u8>)> {
 
 /// The names of the directories in `path`; empty if `path` does not exist.
 pub fn subdirectories(path: impl AsRef<Path>) -> Vec<String> {
-    let read = || {
-        let mut subdirectories = Vec::new();
-        for entry in fs::read_dir(path.as_ref())? {
-            let entry = entry?;
-            if entry.file_type()?.is_dir() {
-                subdirectories.extend(entry.file_name().into_string());
-            }
+    read_with_retry(|| list_subdirectories(path.as_ref())).unwrap_or_default()
+}
+
+fn list_subdirectories(path: &Path) -> io::Result<Vec<String>> {
+    let mut names = Vec::new();
+    for entry in fs::read_dir(path)? {
+        let entry = entry?;
+        if entry.file_type()?.is_dir()
+            && let Ok(name) = entry.file_name().into_string()
+        {
+            names.push(name);
         }
-        Ok(subdirectories)
-    };
-    read_with_retry(read).unwrap_or_default()
+    }
+    Ok(names)
 }
 
 /// The result of `read`; `None` if the file does not exist, or if `read` has failed twice.

@@ -102,8 +102,12 @@ pub fn is_descriptor_path(path: &Path) -> bool {
 pub fn display_path(path: &Path) -> PathBuf {
     let Ok(rest) = path.strip_prefix(PROC_SELF_FD) else { return path.to_owned() };
     let mut rest = rest.components();
-    let directory = rest.next().and_then(|number| fs::read_link(Path::new(PROC_SELF_FD).join(number)).ok());
-    directory.map_or_else(|| path.to_owned(), |directory| directory.components().chain(rest).collect())
+    if let Some(number) = rest.next()
+        && let Ok(directory) = fs::read_link(Path::new(PROC_SELF_FD).join(number))
+    {
+        return directory.components().chain(rest).collect();
+    }
+    path.to_owned()
 }
 
 /// Whether the file system of `directory` has too little space left for our files.

@@ -52,14 +52,15 @@ fn unwritten_kib() -> u64 {
 
 /// Adds up the data that is still to be written, in KiB, from the text of `/proc/meminfo`.
 fn parse_unwritten_kib(text: &[u8]) -> u64 {
-    let unwritten_in = |line: &[u8]| {
-        let (name, value) = std::str::from_utf8(line).ok()?.split_once(':')?;
-        if !matches!(name, "Dirty" | "Writeback" | "NFS_Unstable") {
-            return None;
-        }
-        value.trim().strip_suffix(" kB")?.parse::<u64>().ok()
-    };
-    text.split(|byte| *byte == b'\n').filter_map(unwritten_in).fold(0, u64::saturating_add)
+    text.split(|byte| *byte == b'\n').filter_map(unwritten_kib_in_line).fold(0, u64::saturating_add)
+}
+
+fn unwritten_kib_in_line(line: &[u8]) -> Option<u64> {
+    let (name, value) = std::str::from_utf8(line).ok()?.split_once(':')?;
+    if !matches!(name, "Dirty" | "Writeback" | "NFS_Unstable") {
+        return None;
+    }
+    value.trim().strip_suffix(" kB")?.parse().ok()
 }
 
 /// Does `work` in a child, and waits for it for at most `timeout`: a stuck disk must not keep a machine running.

@@ -20,7 +20,8 @@ pub fn take(number: RawFd) -> io::Result<OwnedFd> {
     // SAFETY: the number is not -1, and the borrow ends within this function, which only asks the kernel about the
     // number. If it is not open, the kernel returns EBADF.
     let borrowed = unsafe { BorrowedFd::borrow_raw(number) };
-    if FdFlag::from_bits_retain(retry(|| fcntl(borrowed, FcntlArg::F_GETFD))?).contains(FdFlag::FD_CLOEXEC) {
+    let flags = retry(|| fcntl(borrowed, FcntlArg::F_GETFD))?;
+    if FdFlag::from_bits_retain(flags).contains(FdFlag::FD_CLOEXEC) {
         return Err(Errno::EBADF.into());
     }
     retry(|| fcntl(borrowed, FcntlArg::F_SETFD(FdFlag::FD_CLOEXEC)))?;

@@ -179,7 +179,8 @@ impl SnapshotFile {
             Some(stable) => {
                 let [last_half, ..] = self.stable;
                 let half = other_half(last_half);
-                self.write(stable, *STABLE_OFFSETS.get(half as usize).ok_or(Errno::EINVAL)?)?;
+                let offset = *STABLE_OFFSETS.get(half as usize).ok_or(Errno::EINVAL)?;
+                self.write(stable, offset)?;
                 [half, stable.len() as u64, Checksum::of(stable)]
             }
             None => self.stable,
@@ -202,7 +203,8 @@ impl SnapshotFile {
         if sum.length > MAX_PART_BYTES as u64 {
             return Err(Errno::EFBIG);
         }
-        self.write(bytes, *VOLATILE_OFFSETS.get(half as usize).ok_or(Errno::EINVAL)? + before.length)?;
+        let offset = *VOLATILE_OFFSETS.get(half as usize).ok_or(Errno::EINVAL)?;
+        self.write(bytes, offset + before.length)?;
 
         let number = self.number + 1;
         // The other record is that of the last snapshot, which stays valid until this one is complete.
@@ -241,10 +243,11 @@ impl SnapshotFile {
     fn read_verified(&self, record: &Record) -> Option<StoredSnapshot> {
         let load = |number: &AtomicU64| number.load(Ordering::Relaxed);
         let number = load(&record.number);
-        let mut text =
-            self.read(load(&record.volatile_length), *VOLATILE_OFFSETS.get(load(&record.volatile_half) as usize)?)?;
-        let stable =
-            self.read(load(&record.stable_length), *STABLE_OFFSETS.get(load(&record.stable_half) as usize)?)?;
+        let volatile_offset = *VOLATILE_OFFSETS.get(load(&record.volatile_half) as usize)?;
+        let mut text = self.read(load(&record.volatile_length), volatile_offset)?;
+        let stable_offset = *STABLE_OFFSETS.get(load(&record.stable_half) as usize)?;
+        let stable = self.read(load(&record.stable_length), stable_offset)?;
+
         let is_valid = number > 0
             && Checksum::of(&text) == load(&record.volatile_sum)
             && Checksum::of(&stable) == load(&record.stable_sum);
@@ -317,7 +320,12 @@ impl SnapshotFile {
 
     /// Reads `length` bytes at the offset `at`; `None` if they cannot be read.
     fn read(&self, length: u64, at: u64) -> Option<Vec<u8>> {
-        let mut bytes = vec![0; usize::try_from(length).ok().filter(|length| *length <= MAX_PART_BYTES)?];
+        let length = usize::try_from(length).ok()?;
+        if length > MAX_PART_BYTES {
+            return None;
+        }
+
+        let mut bytes = vec![0; length];
         // Retry a failed read once: no caller retries.
         let mut read = || self.file.read_exact_at(&mut bytes, at);
         read().or_else(|_| read()).ok()?;

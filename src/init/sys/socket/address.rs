@@ -26,15 +26,19 @@ pub fn addresses() -> Vec<(String, IpAddr)> {
 /// The IPv6 addresses that are not to be announced: temporary ones (RFC 8981), deprecated ones, and those that have
 /// not passed duplicate address detection.
 pub fn transient() -> Vec<IpAddr> {
+    let table = std::fs::read_to_string("/proc/thread-self/net/if_inet6").unwrap_or_default();
+    table.lines().filter_map(parse_transient).collect()
+}
+
+/// The address in a line of `if_inet6`, if it is transient.
+fn parse_transient(line: &str) -> Option<IpAddr> {
     const FLAGS: u32 = libc::IFA_F_TEMPORARY | libc::IFA_F_DEPRECATED | libc::IFA_F_TENTATIVE;
-    let parse = |line: &str| {
-        // The columns are the address, the interface's index, the prefix length, the scope and the flags.
-        let mut columns = line.split_whitespace();
-        let address = Ipv6Addr::from_bits(u128::from_str_radix(columns.next()?, 16).ok()?);
-        let flags = u32::from_str_radix(columns.nth(3)?, 16).ok()?;
-        if flags & FLAGS == 0 { None } else { Some(IpAddr::V6(address)) }
-    };
-    std::fs::read_to_string("/proc/thread-self/net/if_inet6").unwrap_or_default().lines().filter_map(parse).collect()
+
+    // The columns are the address, the interface's index, the prefix length, the scope and the flags.
+    let mut columns = line.split_whitespace();
+    let address = Ipv6Addr::from_bits(u128::from_str_radix(columns.next()?, 16).ok()?);
+    let flags = u32::from_str_radix(columns.nth(3)?, 16).ok()?;
+    if flags & FLAGS == 0 { None } else { Some(IpAddr::V6(address)) }
 }
 
 /// Makes an IPv6 socket send from a stable address rather than from a temporary one (RFC 5014).

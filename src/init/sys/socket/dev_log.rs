@@ -28,12 +28,11 @@ pub fn bind() -> Option<OwnedFd> {
     }
     let _ = fs::remove_file(NEW_PATH);
     let socket = UnixDatagram::bind(NEW_PATH).ok()?;
-    let installed =
-        fs::set_permissions(NEW_PATH, Permissions::from_mode(0o666)).and_then(|()| fs::rename(NEW_PATH, PATH));
-    if installed.is_err() {
+    if fs::set_permissions(NEW_PATH, Permissions::from_mode(0o666)).is_err() || fs::rename(NEW_PATH, PATH).is_err() {
         let _ = fs::remove_file(NEW_PATH);
+        return None;
     }
-    installed.ok().map(|()| socket.into())
+    Some(socket.into())
 }
 
 /// Whether `source` is a socket. That tells `/dev/log` from the log pipe of a unit that has the same log name.

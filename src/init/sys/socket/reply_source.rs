@@ -87,8 +87,11 @@ pub fn destination(message: &ControlMessageOwned) -> Option<IpAddr> {
         ControlMessageOwned::Ipv4PacketInfo(info) if info.ipi_addr.s_addr == info.ipi_spec_dst.s_addr => {
             Some(info.ipi_addr.s_addr.to_ne_bytes().into())
         }
-        ControlMessageOwned::Ipv6PacketInfo(info) => Some(IpAddr::from(info.ipi6_addr.s6_addr))
-            .filter(|address| address.to_canonical().is_ipv6() && !address.is_multicast()),
+        ControlMessageOwned::Ipv6PacketInfo(info) => {
+            let address = IpAddr::from(info.ipi6_addr.s6_addr);
+            let is_mapped_ipv4 = address.to_canonical().is_ipv4();
+            if is_mapped_ipv4 || address.is_multicast() { None } else { Some(address) }
+        }
         _ => None,
     }
 }
