@@ -13,15 +13,20 @@ measure() { /usr/bin/time --append --output "$1" --format '%e %M' "${@:2}" >/dev
 median() { cut -d ' ' -f "$2" "$1" | sort -n | sed -n 3p; }
 
 for album in $(seq 100); do
-    mkdir -p "$photos/$album" && head -c 1000k /dev/urandom | split -a 3 -b 1k - "$photos/$album/" || exit
+    mkdir -p "$photos/$album" &&
+        head -c 1000k /dev/urandom | split -a 3 -b 1k - "$photos/$album/" || exit
 done
 export RESTIC_PASSWORD=$password RESTIC_REPOSITORY=$to/plain RESTIC_CACHE_DIR=$work/cache
 # shellcheck disable=SC2119 # neither needs an argument
-serve && configure >/dev/null 2>&1 && restic -q init && restic -q backup "$photos" || exit
+serve &&
+    configure >/dev/null 2>&1 &&
+    restic -q init &&
+    restic -q backup "$photos" || exit
 measure first node-agent --root "$root" backup now || exit
 
 for _ in 1 2 3 4 5; do
-    measure ours node-agent --root "$root" backup now && measure theirs restic backup "$photos" || exit
+    measure ours node-agent --root "$root" backup now &&
+        measure theirs restic backup "$photos" || exit
 done
 echo "unchanged: $(median ours 1) s and $(median ours 2) kB; plain restic: $(median theirs 1) s and $(median theirs 2) kB"
 echo "ratio of the times: $(awk "BEGIN { printf \"%.2f\", $(median ours 1) / $(median theirs 1) }"); the first run with its check: $(<first)"
@@ -31,4 +36,6 @@ mkdir timed && cat >timed/restic <<END && chmod +x timed/restic || exit
 #!/bin/sh
 exec /usr/bin/time --append --output $work/starts --format "%e s: restic \$3" $(command -v restic) "\$@"
 END
-PATH=$work/timed:$PATH measure whole node-agent --root "$root" backup now && cat starts && echo "$(cut -d ' ' -f 1 whole) s in all"
+PATH=$work/timed:$PATH measure whole node-agent --root "$root" backup now &&
+    cat starts &&
+    echo "$(cut -d ' ' -f 1 whole) s in all"

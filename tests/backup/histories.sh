@@ -13,7 +13,9 @@ plays() { FORGET=$(manual_forget) PASSWORD=$password KEY=$key python3 -B "$here/
 undamaged() { plays histories; }
 damaged() { plays damaged_histories; }
 
-for seed in $(seq "${BACKUP_SEED:-1}" $((${BACKUP_SEED:-1} + ${HISTORIES:-2} - 1))); do
+first_seed=${BACKUP_SEED:-1}
+last_seed=$((first_seed + ${HISTORIES:-2} - 1))
+for seed in $(seq "$first_seed" "$last_seed"); do
     check "history-$seed" scene undamaged
     check "damaged-history-$seed" scene damaged
 done

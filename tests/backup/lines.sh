@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Whose files a restore brings, when several computers have had one name, or a clock was wrong. It needs root.
+# Tests which backup a restore chooses when several computers have had one name, or a clock was wrong. It needs root.
 #
 #   LAB_BIN=DIR tests/backup/lines.sh
 set -uo pipefail
@@ -407,7 +407,9 @@ moved_repository() {
     replace_node || return
     refuses 'several nodes had this name' agent restore n1 || return
 
-    mkdir server/new && mv server/n1 server/new && to+=/new
+    mkdir server/new &&
+        mv server/n1 server/new &&
+        to+=/new
     computer clone || return
     configure || return
     night moved || return
@@ -446,6 +448,10 @@ scenes rehearsal reinstall cloned_disk expelled_node wrong_clocks retained_direc
     volume_of_a_dead_node killed_run lost_during_the_first_upload reader forget_of_the_manual few_starts repository_of_0_3_0 \
     repository_of_0_4_0 destination_that_was_away destination_that_stays_older moved_repository read_only_disk
 for name in rollback split_by_0_4_0; do
-    if [ -n "${RELEASES:-}" ]; then scenes $name; else skip "${name//_/-}" 'RELEASES does not name the programs of the releases'; fi
+    if [ -n "${RELEASES:-}" ]; then
+        scenes $name
+    else
+        skip "${name//_/-}" 'RELEASES does not name the programs of the releases'
+    fi
 done
 summary

@@ -42,12 +42,17 @@ serve() {
     server=$!
     within "$generous" bash -c ': </dev/tcp/127.0.0.1/8000' 2>/dev/null
 }
-stop_server() { [ -z "${server:-}" ] || { end_jobs "$server" && server=''; }; }
+stop_server() {
+    [ -n "${server:-}" ] || return 0
+    end_jobs "$server" && server=''
+}
 
 # `fails_with TEXT` passes if a backup fails, and if both the command and the finding have TEXT.
 fails_with() {
     local said
-    ! said=$(agent backup now 2>&1) && [[ $said == *"$1"* ]] || because "the backup says: $said" || return
+    ! said=$(agent backup now 2>&1) &&
+        [[ $said == *"$1"* ]] ||
+        because "the backup says: $said" || return
     says "$1" findings
 }
 findings() { agent backup status --json | jq -r '.findings[].text'; }
@@ -56,10 +61,15 @@ has_no_finding() { [ -z "$(findings)" ] || because "a finding stays: $(findings)
 succeeds() { agent backup now && has_no_finding; }
 
 # `kinds NAME` prints the kinds of the backups of a volume, the oldest first.
-kinds() { agent backup list --json | jq -r --arg name "$1" '[.backups[] | select(.path | endswith($name)).kind] | join(" ")'; }
+kinds() {
+    agent backup list --json | jq -r --arg name "$1" '[.backups[] | select(.path | endswith($name)).kind] | join(" ")'
+}
+
 has_kinds() { [ "$(kinds "$1")" = "$2" ] || because "$1 has the backups: $(kinds "$1")"; }
 # `described DIRECTORY` prints the type, mode, owner, time, link target and checksum of each file, for a comparison.
-described() { (cd "$1" && find . -printf '%p %y %m %U:%G %T@ %l\n' -type f -exec md5sum {} + | sort); }
+described() {
+    (cd "$1" && find . -printf '%p %y %m %U:%G %T@ %l\n' -type f -exec md5sum {} + | sort)
+}
 
 # `replace_node` leaves a new node that has only the settings of the backups.
 replace_node() {
@@ -67,7 +77,7 @@ replace_node() {
     mkdir -p "$root/etc/cluster-os" || return
     printf '%s\n' "backup: {to: '$to', password: '$password'}" 'discovery: {advertise: 10.0.0.1}' >"$root/etc/cluster-os/node.yaml"
 }
-# These two commands are what the units of a node run after `restore`.
+# Simulates the start of a node after `restore`, by running the two commands that its units would.
 starts() { agent init && agent backup scheduled; }
 
 # `put DIRECTORY TEXT` writes the file of that directory, and `has_contents DIRECTORY TEXT` checks it.
@@ -142,8 +152,8 @@ flip_a_bit() {
 # `clock WHEN` sets the time of the next backups, in the words of date(1).
 clock() { date -u -d "$1" '+%F %T' >clock; }
 
-# `scene FUNCTION` runs FUNCTION with a new computer, and a server that has empty repositories of n1 and n2. Their key has
-# the cheapest parameters of scrypt, which spares half a second at each start of restic.
+# `scene FUNCTION` runs FUNCTION with a new computer, and a server that has empty repositories of n1 and n2. Their key
+# has the cheapest parameters of scrypt, which spares half a second at each start of restic.
 scene() (
     local disk
     ! mountpoint -q "$root" || umount --lazy "$root" || exit
@@ -155,7 +165,9 @@ scene() (
     mkdir server/n{1,2}/{data,index,locks,snapshots} || exit
 
     trap 'pkill -x restic; jobs -p | xargs -r kill; wait' EXIT
-    serve && computer first && "$1"
+    serve &&
+        computer first &&
+        "$1"
 )
 scenes() { for name; do check "${name//_/-}" scene "$name"; done; }
 

@@ -85,13 +85,18 @@ deleted_files() {
     mkdir -p "$photos" && for number in {10..49}; do head -c 3M /dev/urandom >"$photos/$number"; done
     configure || return
     tc qdisc add dev lo root tbf rate 100mbit burst 1m latency 1s || return
-    { within "$generous" compgen -G 'server/n1/data/*/*' && put "$photos" merged && rm "$photos"/{11..49}; } &
+    {
+        within "$generous" compgen -G 'server/n1/data/*/*' &&
+            put "$photos" merged &&
+            rm "$photos"/{11..49}
+    } &
 
     agent backup now
     tc qdisc delete dev lo root || return
     has_kinds _photos live || return
     ! findings | grep 'has failed' || return
-    [ "$(plain ls latest --path "$photos" --tag live | grep -c '/[1-4][0-9]$')" -lt 40 ] || because 'no file has vanished in time'
+    [ "$(plain ls latest --path "$photos" --tag live | grep -c '/[1-4][0-9]$')" -lt 40 ] ||
+        because 'no file has vanished in time'
 }
 
 # The upload is several times as large as the free space of the disk, so restic's temporary files must not go there.

@@ -31,7 +31,8 @@ listens() { within "$generous" bash -c ": </dev/tcp/127.0.0.1/$1" 2>/dev/null; }
 s3() {
     local to=s3:http://127.0.0.1:8333/bucket
     echo '{"identities": [{"name": "a", "credentials": [{"accessKey": "id", "secretKey": "s3-secret"}], "actions": ["Admin"]}]}' >s3.json
-    mkdir s3 && "$SEAWEEDFS/bin/weed" server -dir=s3 -ip=127.0.0.1 -s3 -s3.config=s3.json -master.volumeSizeLimitMB=16 >s3.log 2>&1 &
+    mkdir s3 &&
+        "$SEAWEEDFS/bin/weed" server -dir=s3 -ip=127.0.0.1 -s3 -s3.config=s3.json -master.volumeSizeLimitMB=16 >s3.log 2>&1 &
     listens 8333 || return
     "$SEAWEEDFS/bin/weed" shell -master=127.0.0.1:9333 <<<'s3.bucket.create -name bucket' || return
     new_node || return

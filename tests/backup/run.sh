@@ -35,7 +35,9 @@ restores_a_deletion() {
 # taken, as if by an earlier restore in the same second.
 restores_twice() {
     local ahead
-    for ahead in {0..120}; do mkdir -p "$storage/.set-aside/${photos##*/}.$(date -u -d "$ahead seconds" +%FT%T)" || return; done
+    for ahead in {0..120}; do
+        mkdir -p "$storage/.set-aside/${photos##*/}.$(date -u -d "$ahead seconds" +%FT%T)" || return
+    done
     says '+; remove them when all is well' agent restore --volume default/photos || return
     described "$photos" | diff photos.txt -
 }
@@ -55,7 +57,12 @@ misspelt_retention() {
 
 shows_no_secret() {
     configure '  env: {AWS_SECRET_ACCESS_KEY: cloud-secret}' || return
-    { agent config show && agent backup status && agent backup status --json && agent support - | tar -xO; } >shown || return
+    {
+        agent config show &&
+            agent backup status &&
+            agent backup status --json &&
+            agent support - | tar -xO
+    } >shown || return
     grep -q 'backup.password' shown || return
     ! grep -e "$password" -e server-secret -e cloud-secret shown || return
     configure
@@ -91,7 +98,8 @@ killed_run() {
     truncate -s 1T "$large/zeros" || return
     setsid node-agent --root "$root" backup now &
     within "$generous" is_saving default/large || because "the status shows no progress" || return
-    ! grep -a -e "$password" -e server-secret /proc/[0-9]*/cmdline || because 'the list of processes has a secret' || return
+    ! grep -a -e "$password" -e server-secret /proc/[0-9]*/cmdline ||
+        because 'the list of processes has a secret' || return
 
     kill -KILL -- -$! || return
     within "$generous" says 'it was interrupted' findings || return
@@ -154,7 +162,9 @@ missing_disk() {
 retention() {
     local day old=$storage/pvc-4_default_old
     put "$old" old || return
-    for day in 27 28 29; do plain backup --time "2020-12-$day 02:00:00" --tag "node=$(node_id),complete" "$old" || return; done
+    for day in 27 28 29; do
+        plain backup --time "2020-12-$day 02:00:00" --tag "node=$(node_id),complete" "$old" || return
+    done
     plain backup --time '2020-12-01 02:00:00' --tag node=former,complete "$old" || return
     rm "$old/file" || return
 
@@ -202,7 +212,10 @@ restores_a_lost_node() {
 }
 
 # The checks before have left the backups of several nodes with this name.
-restores_the_last() { refuses 'several nodes had this name' agent restore n1 && agent restore n1 --at 2999-01-01; }
+restores_the_last() {
+    refuses 'several nodes had this name' agent restore n1 &&
+        agent restore n1 --at 2999-01-01
+}
 
 keeps_a_surviving_volume() {
     replace_node || return
