@@ -22,6 +22,7 @@ timed() {
 measure() {
     local shown
     shown=$(produce | timed "${@:3}" 3<&0 | wc -l)
+    # A megabyte has 12,500 lines of 80 bytes.
     [ "$shown" = $((megabytes * 12500)) ] || { echo "bench: error: $1 has shown only $shown lines" >&2 && exit 1; }
     printf '{"table":"lines of 80 bytes","row":"CPU time per GB, ms","program":"%s","role":"%s","samples":[%d]}\n' \
         "$1" "$2" "$(awk -v size="$megabytes" '{ printf "%d", ($1 + $2) * 1e6 / size }' /run/time)"

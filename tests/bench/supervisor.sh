@@ -30,7 +30,9 @@ END
 # `measure PROGRAM ROLE COMMAND...` runs COMMAND as PID 1, and prints its samples.
 measure() {
     local program=$1 role=$2 pid init pids calls memory=()
-    sample() { printf '{"table":"supervisord.conf","row":"%s","program":"%s","role":"%s","samples":[%d]}\n' "$1" "$program" "$role" "$2"; }
+    sample() {
+        printf '{"table":"supervisord.conf","row":"%s","program":"%s","role":"%s","samples":[%d]}\n' "$1" "$program" "$role" "$2"
+    }
     mount -t tmpfs none /run
     mount -t tmpfs none /var/log
     mount -t tmpfs none /dev/shm

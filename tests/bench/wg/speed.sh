@@ -14,7 +14,10 @@ set -euo pipefail
 rounds=${BENCH_ROUNDS:-7} seconds=${BENCH_SECONDS:-4}
 [ $# -gt 0 ] || { sed -n '2,/^set/{/^set/d;s/^# \{0,1\}//;p}' "$0"; exit 64; }
 for command in ip wg iperf3 jq; do
-    command -v "$command" >/dev/null || { echo "speed: error: unable to find $command: apt-get install iproute2 wireguard-tools iperf3 jq" >&2; exit 69; }
+    command -v "$command" >/dev/null || {
+        echo "speed: error: unable to find $command: apt-get install iproute2 wireguard-tools iperf3 jq" >&2
+        exit 69
+    }
 done
 umask 077
 dir=$(mktemp -d)
@@ -37,7 +40,9 @@ for at in 0 1; do
 done
 
 # Prints the total CPU time of both WireGuard processes, in clock ticks.
-cpu_ticks() { for pid in "${pids[@]}"; do cut -d ' ' -f 14,15 "/proc/$pid/stat"; done | awk '{ sum += $1 + $2 } END { print sum }'; }
+cpu_ticks() {
+    for pid in "${pids[@]}"; do cut -d ' ' -f 14,15 "/proc/$pid/stat"; done | awk '{ sum += $1 + $2 } END { print sum }'
+}
 
 # `device_answers NAMESPACE NAME` succeeds if the WireGuard device NAME answers `wg show`.
 device_answers() { ip netns exec "$1" wg show "$2" >/dev/null 2>&1; }
