@@ -50,14 +50,14 @@ small_at_rest() {
 gossip_port=27946
 gossip_key=AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=
 # Succeeds once each of the five has logged the join of all five.
-met() {
+have_all_joined() {
     local number
     for number in 1 2 3 4 5; do
         [ "$(grep -o 'EventMemberJoin: n[1-5] ' "$scratch/gossip$number" | sort -u | wc -l)" = 5 ] || return
     done
 }
 # Prints the largest resident memory of the five, in kB.
-largest() {
+largest_gossip_memory() {
     local pid most=0 size
     for pid in "${gossips[@]}"; do
         size=$(sed -n 's/^VmRSS:[^0-9]*\([0-9]*\) kB/\1/p' "/proc/$pid/status") || return
@@ -73,8 +73,9 @@ gossip_small_in_a_cluster() {
         gossips+=($!)
         disown $!
     done
-    within "$generous" met || because "they did not meet: $(tail -n 2 "$scratch"/gossip? | tr '\n' ' ')" || return
-    at_most "$(largest)" 3072 "kB, the largest of five members"
+    within "$generous" have_all_joined ||
+        because "they did not meet: $(tail -n 2 "$scratch"/gossip? | tr '\n' ' ')" || return
+    at_most "$(largest_gossip_memory)" 3072 "kB, the largest of five members"
 }
 
 size=$(stat --format %s "$dir/clusteros-init")
@@ -84,6 +85,6 @@ check musl-size-wrap at_most "$(stat --format %s "$dir/clusteros-wrap")" $((300 
 check gossip-size at_most "$gossip_size" 2500000 bytes
 check gossip-memory gossip_small_in_a_cluster
 check memory small_at_rest
-[ "${#gossips[@]}" = 0 ] || echo "size gossipd $gossip_size bytes, $(largest) kB of memory in a cluster of five"
+[ "${#gossips[@]}" = 0 ] || echo "size gossipd $gossip_size bytes, $(largest_gossip_memory) kB of memory in a cluster of five"
 echo "size clusteros-init $size bytes, $(memory) kB of memory with ten units"
 summary

@@ -96,5 +96,6 @@ named = { exec = ["python3", "$checks/service.py", "named"], ready = "notify" }
 replaced = { exec = ["python3", "$checks/service.py", "replaced"], pid-file = "/run/replaced.pid", reload-signal = "USR2" }
 TOML
 PATH=$bin:/usr/bin:/bin:$PATH unshare --net --mount "${RUNSC:-runsc}" --root "$checks/state" --network=none --ignore-cgroups 'do' \
-    "$bin/clusteros-init" --units "$checks/units.toml" --budget 1m -- "$repo/tests/init/gvisor.sh" inside 2>&1 | tee "$checks/out"
+    "$bin/clusteros-init" --units "$checks/units.toml" --budget 1m -- "$repo/tests/init/gvisor.sh" inside 2>&1 |
+    tee "$checks/out"
 grep -q ' passed, 0 failed' "$checks/out"

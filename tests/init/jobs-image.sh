@@ -127,10 +127,12 @@ once_each() {
     local job=$1 period=$2
     shift 2
     periods() { awk -v period="$period" '{ print int($1 / period) }' | sort -n; }
+    # Compares the numbers of the periods in which a run was due with those in which the job has run.
     diff <({ seq "$first" "$period" "$last" && for at; do echo "$at"; done; } | periods) <(periods <"$runs/$job") ||
         because "< is missed, > is doubled"
 }
 
+# Each run of `report` leaves a background task, which writes one line when it ends.
 tasks_end() { [ "$(wc -l <"$runs/tasks")" = "$(wc -l <"$runs/report")" ]; }
 
 if [ "$(id -u)" != 0 ] || ! command -v debootstrap >/dev/null || ! engine_start "$scratch/engine"; then

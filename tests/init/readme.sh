@@ -11,7 +11,8 @@ passed=0 failed=0
 if [ $# != 0 ]; then
     # The examples must not write to the host's /run and /var/log.
     [ "${2:-}" = inside ] || exec unshare --mount --propagation private bash "$0" "$1" inside
-    mount -t tmpfs none /run && mount -t tmpfs none /var/log || exit 70
+    mount -t tmpfs none /run &&
+        mount -t tmpfs none /var/log || exit 70
 
     PATH=$(cd "$1" && pwd):$PATH
     # This replaces sudo, because the real one would reset PATH.
@@ -24,6 +25,7 @@ trap 'rm -rf "$scratch"' EXIT
 
 # `example NUMBER` writes the expected lines of that example to the file `want`, and its commands to `text`.
 example() {
+    # `listing` is set within the comment, `armed` from there to the end of its `sh` block, and `inside` in that block.
     awk -v wanted="$1" '
         /^<!-- prints: / { number++; sub(/^<!-- prints: /, ""); listing = armed = 1 }
         listing { over = sub(/ -->$/, ""); if (number == wanted) print > "want"; if (over) listing = 0; next }

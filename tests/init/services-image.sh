@@ -127,18 +127,25 @@ service() {
     within "$generous" "ask_$name" || because "it does not answer: $(in_container initctl status "$name")" || return
     if has_reload_signal "$name"; then
         in_container initctl reload "$name" || because "it cannot be reloaded" || return
-        within "$generous" "ask_$name" || because "it does not answer after a reload: $(in_container initctl status "$name")" || return
+        within "$generous" "ask_$name" ||
+            because "it does not answer after a reload: $(in_container initctl status "$name")" || return
         is_up "$name" || because "a reload ended it: $(in_container initctl status "$name")" || return
     fi
 
-    process=$(unit_field "$name" .pid) && in_container kill -9 "$process" || because "it has no process" || return
-    within "$generous" has_new_process "$name" "$process" || because "it is not up after a crash: $(in_container initctl status "$name")" || return
-    within "$generous" "ask_$name" || because "it does not answer after a crash: $(in_container initctl status "$name")" || return
+    process=$(unit_field "$name" .pid) &&
+        in_container kill -9 "$process" ||
+        because "it has no process" || return
+    within "$generous" has_new_process "$name" "$process" ||
+        because "it is not up after a crash: $(in_container initctl status "$name")" || return
+    within "$generous" "ask_$name" ||
+        because "it does not answer after a crash: $(in_container initctl status "$name")" || return
 
-    in_container initctl stop "$name" --wait || because "it does not stop: $(in_container initctl status "$name")" || return
+    in_container initctl stop "$name" --wait ||
+        because "it does not stop: $(in_container initctl status "$name")" || return
     ! "ask_$name" || because "it is off and answers" || return
 
-    in_container initctl start "$name" --wait || because "it does not start again: $(in_container initctl status "$name")" || return
+    in_container initctl start "$name" --wait ||
+        because "it does not start again: $(in_container initctl status "$name")" || return
     within "$generous" "ask_$name" || because "it does not answer after a start"
 }
 
@@ -152,7 +159,8 @@ ends() {
 # --- the application of the last table -----------------------------------------------------------------------------
 
 start_application() {
-    mkdir -p "$root/etc/app" && (umask 077 && echo "$password" >"$root/etc/app/password")
+    mkdir -p "$root/etc/app" &&
+        (umask 077 && echo "$password" >"$root/etc/app/password")
     # The daily backup runs every two seconds here.
     start 3 '
         [unit.backup]
@@ -180,21 +188,32 @@ back_up() {
 shows_failed_probe() { in_container initctl status app | grep 'health probe has failed'; }
 notice_a_hanging_worker() {
     local process
-    process=$(unit_field app .pid) && in_container pkill -STOP -P "$process" || because "there is no worker" || return
+    process=$(unit_field app .pid) &&
+        in_container pkill -STOP -P "$process" ||
+        because "there is no worker" || return
     # These limits follow from the probe's interval.
-    within 10 shows_failed_probe || because "the status shows no failed probe: $(in_container initctl status app)" || return
-    within 20 has_new_process app "$process" || because "it is not started again: $(in_container initctl status app)" || return
+    within 10 shows_failed_probe ||
+        because "the status shows no failed probe: $(in_container initctl status app)" || return
+    within 20 has_new_process app "$process" ||
+        because "it is not started again: $(in_container initctl status app)" || return
     within "$generous" ask_gunicorn || because "it does not answer: $(in_container initctl status app)"
 }
-# `follow NAME` checks that PID 1 tracks the main process of a service that daemonises, across a reload and a crash.
-follow() {
+# `tracks_daemon NAME` checks that PID 1 tracks the main process of a service that daemonises, across a reload and a
+# crash.
+tracks_daemon() {
     local name=$1 process
     within "$generous" "ask_$name" || because "it does not answer: $(in_container initctl status "$name")" || return
-    process=$(unit_field "$name" .pid) && in_container initctl reload "$name" || because "it cannot be reloaded" || return
-    within "$generous" "ask_$name" || because "it does not answer after a reload: $(in_container initctl status "$name")" || return
-    [ "$(unit_field "$name" .pid)" = "$process" ] && in_container kill -9 "$process" || because "a reload ended it" || return
+    process=$(unit_field "$name" .pid) &&
+        in_container initctl reload "$name" ||
+        because "it cannot be reloaded" || return
+    within "$generous" "ask_$name" ||
+        because "it does not answer after a reload: $(in_container initctl status "$name")" || return
+    [ "$(unit_field "$name" .pid)" = "$process" ] &&
+        in_container kill -9 "$process" ||
+        because "a reload ended it" || return
     # This wait is shorter than PID 1's timers of 30 s, which would hide a missed exit.
-    within 20 has_new_process "$name" "$process" || because "it is not up after a crash: $(in_container initctl status "$name")" || return
+    within 20 has_new_process "$name" "$process" ||
+        because "it is not up after a crash: $(in_container initctl status "$name")" || return
     within "$generous" "ask_$name" || because "it does not answer after a crash: $(in_container initctl status "$name")"
 }
 postfix_logs() { in_container initctl logs syslog | grep "postfix/master.*$1"; }
@@ -207,7 +226,8 @@ log_by_syslog() {
 # Checks that the password appears in no process list, status, log or runtime file. grep runs outside the container,
 # because its own command line contains the password.
 keep_the_password() {
-    in_container curl -sf http://127.0.0.1:8000/database | grep 42 || because "the application cannot use the password" || return
+    in_container curl -sf http://127.0.0.1:8000/database | grep 42 ||
+        because "the application cannot use the password" || return
     in_container sh -c 'ps axww; initctl status; initctl status --json; initctl metrics; initctl logs
         find /run /var/log -type f -exec cat {} +' >"$scratch/shown" || true
     podman logs services >>"$scratch/shown" 2>&1
@@ -241,7 +261,7 @@ check application-comes-up comes_up
 check application-backup back_up
 check application-hanging-worker notice_a_hanging_worker
 for name in postfix nginx; do
-    check "application-$name-in-the-background" follow "$name"
+    check "application-$name-in-the-background" tracks_daemon "$name"
 done
 check application-syslog log_by_syslog
 check application-password keep_the_password

@@ -84,7 +84,8 @@ builds() {
 
     write_application || return
     tar -C "$root" --exclude=./var/{cache,lib}/apt -c . | docker import - base || return
-    printf '%s\n' "$head" 'ENTRYPOINT ["supervisord", "-n", "-c", "/etc/supervisord.conf"]' | docker build --tag before - || return
+    printf '%s\n' "$head" 'ENTRYPOINT ["supervisord", "-n", "-c", "/etc/supervisord.conf"]' |
+        docker build --tag before - || return
 
     mkdir "$scratch/context" || return
     cp "$bin"/{clusteros-init,logd,initctl} "$scratch/context/" || return
