@@ -5,8 +5,11 @@ kit_sources=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 
 # Prints the path of the program api-server. It builds the program, unless API_SERVER names one.
 api_server() (
-    [ -z "${API_SERVER:-}" ] || exec echo "$API_SERVER"
-    cd "$kit_sources/../.." && cargo build --quiet --locked --example api-server &&
+    if [ -n "${API_SERVER:-}" ]; then
+        exec echo "$API_SERVER"
+    fi
+    cd "$kit_sources/../.." &&
+        cargo build --quiet --locked --example api-server &&
         echo "$PWD/target/$(rustc -vV | sed -n 's/^host: //p')/debug/examples/api-server"
 )
 

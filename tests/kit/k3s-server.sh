@@ -24,10 +24,12 @@ list_k3s_at() {
 
 # `release_k3s VERSION` writes the files of that release.
 release_k3s() (
-    mkdir -p "$k3s_web/download/$1" && cd "$k3s_web/download/$1" || exit
+    mkdir -p "$k3s_web/download/$1" &&
+        cd "$k3s_web/download/$1" || exit
     fake_k3s k3s "version=$1" || exit
     for name in k3s-arm64 k3s-airgap-images-{amd64,arm64}.tar; do k3s_script "version=$1 # $name" >"$name"; done
-    sha256sum k3s-airgap-images-amd64.tar k3s >sha256sum-amd64.txt && sha256sum k3s-airgap-images-arm64.tar k3s-arm64 >sha256sum-arm64.txt
+    sha256sum k3s-airgap-images-amd64.tar k3s >sha256sum-amd64.txt &&
+        sha256sum k3s-airgap-images-arm64.tar k3s-arm64 >sha256sum-arm64.txt
 )
 
 # `k3s_channels NAME=VERSION...` writes the answer of the channel server, and the releases that it names. VERSION

@@ -68,6 +68,7 @@ attempt() {
     printed=$(<"$checks/printed")
     printf '$ %s\n%s\n' "${typed%$'\n'}" "$printed"
     [ "$status" = 0 ] || because "$place exits with $status" || return
+    # The lines that the page shows, and that the command has not printed.
     lacking=$(printf %s "$shown" | generalized | grep -vxFf <(generalized <<<"$printed")) || true
     [ -z "$lacking" ] || because "$place does not print: $lacking" || return
     # shellcheck disable=SC2034 # check.sh must not report the reason of an earlier attempt
@@ -81,7 +82,10 @@ follow() { take "$1" && attempt "${@:2}"; }
 follow_until_it_works() { take "$1" && within "$generous" attempt "${@:2}"; }
 
 # `not_run CODE REASON` accounts for code on the page that this test does not run.
-not_run() { take "$1" && { [ "${typed%$'\n'}" = "$1" ] || because "$place is no longer '$1', which is not run because $2"; }; }
+not_run() {
+    take "$1" || return
+    [ "${typed%$'\n'}" = "$1" ] || because "$place is no longer '$1', which is not run because $2"
+}
 
 # Fails if the page or section has a command that was neither run nor accounted for.
 nothing_remains() { [ "${#commands[@]}" = 0 ] || because "$guide has commands that the test lacks: ${commands[*]}"; }
@@ -91,6 +95,7 @@ nothing_remains() { [ "${#commands[@]}" = 0 ] || because "$guide has commands th
 yaml_of() {
     local page=${2:-${guide%.md}}.md
     [[ $page == */* ]] || page=guide/$page
+    # `indent` is the column at which the current `yaml` block begins, and 0 outside of one.
     awk -v part="$1" '
         /^ *```/ { if (index(block, part)) { printf "%s", block; found = 1; exit }; indent = /yaml/ ? index($0, "`") : 0; block = ""; next }
         indent { block = block substr($0, indent) "\n" }

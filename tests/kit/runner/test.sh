@@ -24,41 +24,52 @@ ends() {
 }
 # `happened EVENTS` checks what the jobs have written to $events, in order.
 happened() { [ "$(paste -s -d ' ' "$events")" = "$1" ] || because "the events are: $(paste -s -d ' ' "$events")"; }
+# `has_ended PID` succeeds if that process is gone, or is a zombie.
 has_ended() { ! grep -s ') [^Z] ' "/proc/$1/stat"; }
 
 counts() {
     table 'script quick 1 1 - echo 2 passed, 0 failed, 1 skipped' 'later ci 1 1 - false' \
         "rust quick 1 1 - echo 'skipped: a: b'; echo 'test result: ok. 4 passed; 0 failed; 0 ignored'"
-    ends 0 '5 passed, 0 failed, 2 skipped' && NEED=all ends 1 '5 passed, 2 failed, 0 skipped'
+    ends 0 '5 passed, 0 failed, 2 skipped' &&
+        NEED=all ends 1 '5 passed, 2 failed, 0 skipped'
 }
 
 failures() {
     table 'silent quick 1 1 - true' "status quick 1 1 - echo once >>$events; one true; false" \
         'totals quick 1 1 - echo 0 passed, 1 failed, 0 skipped' 'broken - 1 build - false' 'user quick 1 1 broken one true'
-    ends 1 '1 passed, 5 failed' && happened once
+    ends 1 '1 passed, 5 failed' &&
+        happened once
 }
 
 sessions() {
+    # Field 6 of stat is the session id.
     local job="1 1 - cut -d ' ' -f 6 /proc/self/stat >>$events; one true"
-    table "a quick $job" "b quick $job" && ends 0 '2 passed' && [ "$(sort -u "$events" | wc -l)" = 2 ]
+    table "a quick $job" "b quick $job" &&
+        ends 0 '2 passed' &&
+        [ "$(sort -u "$events" | wc -l)" = 2 ]
 }
 
 leftovers() {
     table "parent quick 1 1 - sleep 600 & echo \$! >$checks/child; one true"
-    ends 0 '1 passed' && has_ended "$(<"$checks/child")"
+    ends 0 '1 passed' &&
+        has_ended "$(<"$checks/child")"
 }
 
 hang() { table 'hang quick 1 1 - one sleep 600' && JOB_LIMIT=1 ends 1 '0 passed, 1 failed'; }
 
 impossible() {
     table 'real weekly 1 1 real-k3s false' 'other quick 1 1 real-k3s? one true'
-    ends 0 '1 passed, 0 failed, 1 skipped' all && grep 'real: skipped: .*K3S' "$checks/said" && NEED=all ends 69 K3S all
+    ends 0 '1 passed, 0 failed, 1 skipped' all &&
+        grep 'real: skipped: .*K3S' "$checks/said" &&
+        NEED=all ends 69 K3S all
 }
 
 tiers() {
     table 'a quick 1 1 - one true' 'b ci 1 1 - one true' 'c release-upgrades 1 1 - one true' 'd release-data 1 1 - one true' \
         'e weekly 1 1 - one true' 'f bench 1 1 - false'
-    ends 0 '1 passed' release-data && ends 0 '2 passed' release && ends 0 '5 passed' all
+    ends 0 '1 passed' release-data &&
+        ends 0 '2 passed' release &&
+        ends 0 '5 passed' all
 }
 
 subjects() {
@@ -77,21 +88,30 @@ subjects() {
 # shellcheck disable=SC2016 # the job expands it
 findings() {
     local job='a quick 1 1 - echo disk >>"$SEEN_FINDINGS"; one true'
-    table "$job" '    finds disk' && ends 0 '1 passed, 0 failed' &&
-        table "$job" '    finds disk clock' && ends 1 '1 passed, 1 failed' && grep 'the kind clock' "$checks/said" &&
-        table 'a quick 1 1 - one true' '    finds disk' && ends 1 '1 passed, 1 failed'
+    table "$job" '    finds disk' &&
+        ends 0 '1 passed, 0 failed' &&
+        table "$job" '    finds disk clock' &&
+        ends 1 '1 passed, 1 failed' &&
+        grep 'the kind clock' "$checks/said" &&
+        table 'a quick 1 1 - one true' '    finds disk' &&
+        ends 1 '1 passed, 1 failed'
 }
 
 seeds() {
     table "a quick 1 1 - echo \$SWIM_SEED \$YEAR_SEED >>$events; one true"
-    (unset SWIM_SEED && YEAR_SEED=7 ends 0 '1 passed') && happened '1 7'
+    (unset SWIM_SEED && YEAR_SEED=7 ends 0 '1 passed') &&
+        happened '1 7'
 }
 
 mistakes() {
-    table '# A comment' 'a quick 1 1 rot true' && ends 65 "jobs.txt:2: there is no need 'rot'" &&
-        table 'a quick 1 - true' && ends 65 'jobs.txt:1: this is no row' &&
-        table 'a quick 1 1 - true' && ends 64 'there is no job, tier or subject b' b &&
-        NEED=1 ends 1 '1 failed' && grep 'write NEED=all' "$checks/said" &&
+    table '# A comment' 'a quick 1 1 rot true' &&
+        ends 65 "jobs.txt:2: there is no need 'rot'" &&
+        table 'a quick 1 - true' &&
+        ends 65 'jobs.txt:1: this is no row' &&
+        table 'a quick 1 1 - true' &&
+        ends 64 'there is no job, tier or subject b' b &&
+        NEED=1 ends 1 '1 failed' &&
+        grep 'write NEED=all' "$checks/said" &&
         JOB_TABLE=$checks/none ends 66 'unable to read the table'
 }
 
@@ -100,24 +120,29 @@ lasting() { echo "echo $1 >>$events; one sleep 1; echo $1 >>$events"; }
 order() {
     table "alone quick 9 alone - $(lasting alone)" "short quick 2 150 - $(lasting short)" \
         "long quick 4 100 - $(lasting long)" "build quick 1 build - $(lasting build)"
-    ends 0 '4 passed' && happened 'build build long long short short alone alone'
+    ends 0 '4 passed' &&
+        happened 'build build long long short short alone alone'
 }
 
 overlap() {
-    mkfifo "$checks/fifo" && table "a quick 1 100 - one cat $checks/fifo" "b quick 1 100 - one tee $checks/fifo"
+    mkfifo "$checks/fifo" &&
+        table "a quick 1 100 - one cat $checks/fifo" "b quick 1 100 - one tee $checks/fifo"
     JOB_LIMIT=60 ends 0 '2 passed'
 }
 
 compiler() {
-    cargo new --quiet --vcs none "$checks/hello" && table "timed quick 1 1 - cd $checks/hello && one cargo build" &&
-        ends 1 '1 failed' && grep 'may not compile' "$checks/said"
+    cargo new --quiet --vcs none "$checks/hello" &&
+        table "timed quick 1 1 - cd $checks/hello && one cargo build" &&
+        ends 1 '1 failed' &&
+        grep 'may not compile' "$checks/said"
 }
 
 # Interrupts `all` in the job `second`.
 interrupt() {
     rm -f "$checks/pid"
     "$repo/tests/run.sh" all &
-    within "$generous" test -s "$checks/pid" && kill $!
+    within "$generous" test -s "$checks/pid" &&
+        kill $!
     wait $!
     [[ $? = 130 ]] || because "the run has not ended with 130" || return
     has_ended "$(<"$checks/pid")" || because "its job has not ended"
@@ -125,10 +150,15 @@ interrupt() {
 resumes() {
     table "first weekly 2 200 - echo first >>$events; one true" "bad ci 3 200 - echo bad >>$events; false" \
         "second release-data 1 200 - echo second >>$events; one test -e $checks/pid || { echo \$BASHPID >$checks/pid; exec sleep 600; }"
-    interrupt && ends 1 '2 passed, 1 failed' all && happened 'bad first second second' || return
+    interrupt &&
+        ends 1 '2 passed, 1 failed' all &&
+        happened 'bad first second second' || return
 
     : >"$events"
-    interrupt && echo '# A change' >>"$JOB_TABLE" && ends 1 '2 passed' all && happened 'bad first second bad first second'
+    interrupt &&
+        echo '# A change' >>"$JOB_TABLE" &&
+        ends 1 '2 passed' all &&
+        happened 'bad first second bad first second'
 }
 
 # Stands in for a test binary's `--list`. The test `child` is ignored.
@@ -136,12 +166,18 @@ listing() {
     [[ $* == *--ignored ]] || printf '%s: test\n' plain::guest a::b::inherits a::b::own
     printf '%s: test\n' a::b::child
 }
-selects() { [ "$(repo=$checks tagged suite "$1" listing | paste -s -d ' ')" = "$2" ] || because "$1 selects other tests"; }
+
+selects() {
+    [ "$(repo=$checks tagged suite "$1" listing | paste -s -d ' ')" = "$2" ] || because "$1 selects other tests"
+}
+
 tags() {
     mkdir -p "$checks/tests/init/suite/a"
     printf '%s\n' '//! Tags: host, guest-slow' '/// Tags: guest' '#[test]' 'fn own() {' '#[test]' 'fn inherits() {' \
         >"$checks/tests/init/suite/a/b.rs"
-    selects guest a::b::own && selects host 'plain::guest a::b::inherits' && selects a:: 'a::b::inherits a::b::own' &&
+    selects guest a::b::own &&
+        selects host 'plain::guest a::b::inherits' &&
+        selects a:: 'a::b::inherits a::b::own' &&
         ! repo=$checks tagged suite 'host unknown' listing
 }
 
