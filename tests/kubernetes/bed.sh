@@ -92,7 +92,8 @@ bed_up() {
         echo "unable to start the bed: BED_SERVERS is '$servers'; set it to a number from 1 to 7" >&2
         return 64
     fi
-    nodes=${1:-$((servers == 1 ? 3 : servers + 1 - ${BED_EXPECT:-0}))}
+    local agents=$((servers == 1 ? 2 : 1 - ${BED_EXPECT:-0}))
+    nodes=${1:-$((servers + agents))}
 
     for k in $(seq "$nodes"); do
         bed_lay "$LAB_STATE/node$k/rancher/lib/k3s/data/parts" || return
@@ -197,7 +198,9 @@ END
 }
 
 # `pods_of NAME` prints the name, the node and the address of each pod of that Deployment, one pod per line.
-pods_of() { kube get pods -l "app=$1" -o 'jsonpath={range .items[*]}{.metadata.name} {.spec.nodeName} {.status.podIP}{"\n"}{end}'; }
+pods_of() {
+    kube get pods -l "app=$1" -o 'jsonpath={range .items[*]}{.metadata.name} {.spec.nodeName} {.status.podIP}{"\n"}{end}'
+}
 
 # `service_address NAME` prints the cluster IP of that Service.
 service_address() { kube get service "$1" -o 'jsonpath={.spec.clusterIP}'; }
@@ -210,6 +213,9 @@ replicas() {
 
 # `are_apart LABEL [K]` succeeds if two replicas serve on different nodes. With K, one of them must be on node K.
 are_apart() {
-    [[ $(replicas "$1") =~ ^(node.)\ (node.)$ ]] &&
-        [[ ${BASH_REMATCH[1]} != "${BASH_REMATCH[2]}" && ${BASH_REMATCH[0]} == *node${2:-}* ]]
+    [[ $(replicas "$1") =~ ^(node.)\ (node.)$ ]] || return
+    local first=${BASH_REMATCH[1]} second=${BASH_REMATCH[2]}
+
+    [ "$first" != "$second" ] || return
+    [[ "$first $second" == *node${2:-}* ]]
 }

@@ -20,6 +20,7 @@ senders=() status=0
 [ "$#" != 0 ] || set -- drain agent server etcd-leader leader
 
 fail() { echo "not ok: $*" && exit 1; }
+# Prints the milliseconds since the boot.
 now() { awk '{ printf "%.0f\n", $1 * 1000 }' /proc/uptime; }
 others() { seq 4 | grep -vx "$1"; }
 holds() { [ -n "$(in_network_of "$1" ip -o address show to "$address")" ]; }
@@ -105,14 +106,18 @@ move_etcd_lead() {
     local k id
     id=$(ask_etcd "$1" status '{}' | jq -r .header.member_id)
     for k in 1 2 3; do
-        [ "$k" = "$1" ] || ! leads_etcd "$k" || ask_etcd "$k" transfer-leadership "{\"targetID\": \"$id\"}"
+        if [ "$k" != "$1" ] && leads_etcd "$k"; then
+            ask_etcd "$k" transfer-leadership "{\"targetID\": \"$id\"}"
+        fi
     done
     leads_etcd "$1"
 }
 
 # `prepare K` returns once node K holds the address and its replicas, and the senders lose nothing.
 prepare() {
-    { move_replicas "$1" >/dev/null && move_address "$1"; } || fail "unable to prepare node$1: $(kube get pods -A -o wide)"
+    {
+        move_replicas "$1" >/dev/null && move_address "$1"
+    } || fail "unable to prepare node$1: $(kube get pods -A -o wide)"
     client_kube get --raw /readyz >/dev/null || fail "the API does not answer at node$1"
     start_senders "$1"
     eventually "$generous" is_steady 3 "$(now)" || fail "requests or queries are lost before the cut of node$1"
@@ -120,7 +125,11 @@ prepare() {
 
 restart() {
     local app
-    { lab start "$1" >/dev/null 2>&1 && eventually "$generous" serves "$1" && eventually "$generous" is_ready "$1"; } || fail "node$1 is not back"
+    {
+        lab start "$1" >/dev/null 2>&1 &&
+            eventually "$generous" serves "$1" &&
+            eventually "$generous" is_ready "$1"
+    } || fail "node$1 is not back"
     for app in "${apps[@]}"; do eventually "$generous" are_apart "$app" || fail "$app runs on: $(replicas "$app")"; done
 }
 
@@ -164,7 +173,10 @@ drain() {
     at=$(now)
     on 4 initctl stop --wait=150 k3s-node >/dev/null || fail "unable to drain node4"
     ! holds 4 || fail "node4 is drained, and holds the address"
-    { on 4 initctl start k3s-node >/dev/null && eventually "$generous" is_steady 3 "$(now)"; } || fail "requests are still lost"
+    {
+        on 4 initctl start k3s-node >/dev/null &&
+            eventually "$generous" is_steady 3 "$(now)"
+    } || fail "requests are still lost"
     stop_senders
     echo "ok: the holder is drained: $(losses "$requests" "$at" | cut -d ' ' -f 1) requests and" \
         "$(losses "$queries" "$at" | cut -d ' ' -f 1) queries lost in $(($(now) - at)) ms"
@@ -176,7 +188,12 @@ set_up() {
         mkdir -p "$LAB_STATE/node$k/etc"
         printf 'virtual_ip: %s\nfirewall: {allow: [80, 6443]}\n' "$address" >"$LAB_STATE/node$k/etc/node.yaml"
     done
-    { bed_up 4 && add_host "$client" "$LAB_BRIDGE" "${LAB_NET%.*}.99" && web_up web 2 && kube create ingress web '--rule=/*=web:80'; } >/dev/null || fail "the bed is not up"
+    {
+        bed_up 4 &&
+            add_host "$client" "$LAB_BRIDGE" "${LAB_NET%.*}.99" &&
+            web_up web 2 &&
+            kube create ingress web '--rule=/*=web:80'
+    } >/dev/null || fail "the bed is not up"
     for app in "${apps[@]}"; do eventually "$generous" are_apart "$app" || fail "$app runs on: $(replicas "$app")"; done
     for k in 1 2 3 4; do eventually "$generous" serves "$k" || fail "node$k does not serve port 80"; done
 
@@ -195,7 +212,8 @@ clean_up() {
 trap 'clean_up >/dev/null 2>&1' EXIT
 trap 'exit 143' TERM INT HUP
 { [ -n "${BED_KEEP:-}" ] && [ -e "$LAB_STATE/kubeconfig" ]; } || set_up
-dns=$(kube --namespace=kube-system get service kube-dns -o 'jsonpath={.spec.clusterIP}') || fail "there is no Service kube-dns"
+dns=$(kube --namespace=kube-system get service kube-dns -o 'jsonpath={.spec.clusterIP}') ||
+    fail "there is no Service kube-dns"
 for round; do
     if [ "$round" = drain ]; then drain; else cut_power "$round"; fi
 done

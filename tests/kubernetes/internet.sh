@@ -95,7 +95,8 @@ before=$(host_state)
 bed_down >/dev/null 2>&1
 bed_up 1 --internet
 
-on 1 k3s ctr images pull --local --plain-http registry.test:5000/hello:1 >/dev/null || fail "node1 cannot pull the image"
+on 1 k3s ctr images pull --local --plain-http registry.test:5000/hello:1 >/dev/null ||
+    fail "node1 cannot pull the image"
 on 1 test -s /etc/ssl/certs/ca-certificates.crt || fail "node1 has no CA certificates"
 lab kubeconfig >"$work/kubeconfig"
 NO_PROXY='*' "$parts/bin/kubectl" --kubeconfig "$work/kubeconfig" --cache-dir "$work/cache" get node node1 ||

@@ -59,10 +59,12 @@ lay_node() {
     echo "$3" >"$dir/etc/node.yaml"
     printf '%s\n' private-sysctls -NODE_BOOTSTRAP "${@:4}" >"$dir/knobs"
     [ -e /sys/fs/cgroup/cgroup.controllers ] || bed_knob "$1" NODE_K3S_IGNORE=cgroup-v2
-    has_sys_resource || ((minor >= 32)) || restrict_oom_scores "$data" || return
+    if ! has_sys_resource && ((minor < 32)); then
+        restrict_oom_scores "$data" || return
+    fi
 
-    # The device is a whiteout of overlayfs, which hides the k3s of the lab.
     install -D "$restic/restic" "$root/usr/bin/restic" || return
+    # The device is a whiteout of overlayfs, which hides the k3s of the lab.
     mknod "$root/usr/bin/k3s" c 0 0 || return
     list_of "$2" >"$root/$list_file" || return
     cp "$repo/images/k3s-binary.toml" "$dir/etc/units.d" || return
@@ -80,7 +82,8 @@ common_settings() {
 replace() {
     lay_node "$1" "$version" "$settings" -NODE_NAME -CLUSTER_AUTH_KEY -NODE_JOIN || return
     lab start "$1" || return
-    eventually "$generous" is_accepted "$1" "node$1" "${@:2}" || because "$(on "$1" node-agent restore "node$1" "${@:2}" 2>&1)"
+    eventually "$generous" is_accepted "$1" "node$1" "${@:2}" ||
+        because "$(on "$1" node-agent restore "node$1" "${@:2}" 2>&1)"
 }
 
 # Writes the support archive of each node that runs, and the logs of k3s, whose ends alone seldom explain a failure.
@@ -123,7 +126,6 @@ is() {
     echo "$said" || return
     [ "$said" = "$1" ]
 }
-
 
 # `nodes_are K...` succeeds if Kubernetes has exactly these Nodes, each Ready, uncordoned, and at its present address.
 nodes_are() {

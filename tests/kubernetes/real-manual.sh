@@ -63,6 +63,7 @@ set_keys() {
     local line section file=$LAB_STATE/node$1/etc/node.yaml
     while IFS= read -r line; do
         if [[ $line == ' '* ]]; then
+            # Deletes the key's old line, and adds the new one below the heading of its section.
             sed -i -e "/^${line%%:*}:/d" -e "/^$section\$/a\\$line" "$file"
             grep -xF "$line" "$file" || because "node$1 has no section $section" || return
         else
@@ -215,7 +216,9 @@ manual_whole_shutdown() {
 
     # Step 2
     for k in 2 1 3 4; do
-        lab stop "$k" && is 0 cat "$LAB_STATE/node$k/exit" || because "node$k has not shut down cleanly" || return
+        lab stop "$k" &&
+            is 0 cat "$LAB_STATE/node$k/exit" ||
+            because "node$k has not shut down cleanly" || return
     done
 
     # Step 3

@@ -60,7 +60,7 @@ BED=${BED:-closreal}
 ready() {
     local k yaml options=()
     yaml=$(common_settings && echo 'discovery: {lan: true, expect: 3}')
-    ((!internet)) || options=(--internet)
+    if ((internet)); then options=(--internet); fi
     for k in 1 2 3; do
         lay_node "$k" "${earlier:-$version}" "$yaml" -NODE_JOIN || return
     done
@@ -142,7 +142,11 @@ deploy_db() {
 }
 
 # `write_row TEXT` and `rows` use the pod, which neither writes nor creates the file by itself.
-write_row() { await "$generous" kube exec deployment/db -- true && kube exec deployment/db -- sh -c "echo $1 >>/data/rows"; }
+write_row() {
+    await "$generous" kube exec deployment/db -- true &&
+        kube exec deployment/db -- sh -c "echo $1 >>/data/rows"
+}
+
 rows() { kube exec deployment/db -- xargs -a /data/rows; }
 
 # `last_kind K END` prints the kind of node K's last backup of the path with that end.
@@ -188,7 +192,8 @@ power_cut() {
     # The list ends with the name of a node, and so with its number.
     victim=$(replicas app=web) && victim=${victim: -1}
     bed_kill "$victim" || return
-    seconds=$(outage $((victim % 3 + 1))) || return
+    local survivor=$((victim % 3 + 1))
+    seconds=$(outage "$survivor") || return
     echo "# the last request failed $seconds s after the power cut of node$victim" >"$checks/figures"
     ((seconds <= limit)) || because "requests failed for $seconds s, and may for $limit s" || return
 
@@ -332,7 +337,8 @@ prepare_host() {
     ((!internet || $(</proc/sys/fs/inotify/max_user_instances) >= 512)) ||
         fail "unable to run the add-ons: too few inotify instances; run: sysctl fs.inotify.max_user_instances=512"
 
-    restic=$("$repo/tests/backup/programs.sh") && images=$("$bed_sources/pack.sh" images) || exit
+    restic=$("$repo/tests/backup/programs.sh") &&
+        images=$("$bed_sources/pack.sh" images) || exit
     if [ -z "${LAB_BIN:-}" ]; then
         install_packages "${linker_packages[@]}"
         (trap 'give_back "$repo"' EXIT && cd "$repo" && cargo build --locked --release --bins) || exit

@@ -1,13 +1,16 @@
 # Pods on three nodes reach each other through the mesh, and each node reports its state with its own credentials.
 # shellcheck shell=bash disable=SC2154
 
-all_take_pods() { kube get nodes -o json | jq -e 'all(.items[].spec.taints[]?; .key != "node.kubernetes.io/not-ready")'; }
+all_take_pods() {
+    kube get nodes -o json | jq -e 'all(.items[].spec.taints[]?; .key != "node.kubernetes.io/not-ready")'
+}
 
 one_pod_on_each_node() {
     # A controller removes the taint some time after the node has become Ready.
     eventually "$generous" all_take_pods || because "a node keeps the taint not-ready" || return
     web_up web 3 || return
-    [ "$(pods_of web | cut -d ' ' -f 2 | sort | paste -sd ' ')" = 'node1 node2 node3' ] || because "the pods are: $(pods_of web)"
+    [ "$(pods_of web | cut -d ' ' -f 2 | sort | paste -sd ' ')" = 'node1 node2 node3' ] ||
+        because "the pods are: $(pods_of web)"
 }
 
 received_by_wg0() { on "$1" cat /sys/class/net/wg0/statistics/rx_bytes; }
@@ -33,7 +36,8 @@ three_answer() {
 service_across_nodes() {
     local address k
     address=$(service_address web)
-    eventually "$generous" three_answer "$address" kube exec deployment/web -- || because "a pod does not reach all three" || return
+    eventually "$generous" three_answer "$address" kube exec deployment/web -- ||
+        because "a pod does not reach all three" || return
     for k in 1 2 3; do
         eventually "$generous" three_answer "$address" on "$k" || because "node$k does not reach all three" || return
     done
@@ -58,7 +62,8 @@ status_says_ready() {
 
 # The lab's knob private-sysctls keeps these values from the host.
 sysctls_are_set() {
-    on 2 grep -qx 10 /proc/sys/kernel/panic && on 2 grep -q ' /proc/sys/kernel/panic ' /proc/1/mountinfo
+    on 2 grep -qx 10 /proc/sys/kernel/panic &&
+        on 2 grep -q ' /proc/sys/kernel/panic ' /proc/1/mountinfo
 }
 
 check one-pod-on-each-node one_pod_on_each_node

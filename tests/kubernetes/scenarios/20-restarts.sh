@@ -20,7 +20,9 @@ stop_keeps_pods() {
     on 2 initctl stop k3s --wait=120 || return
     status=$(on 2 node-agent status)
     grep -x 'kubernetes off: k3s was stopped' <<<"$status" || because "the status is: $status" || return
-    eventually "$generous" all_answer 3 web && [ "$(web_pids 2)" = "$pods" ] || because "the pod on node2 has ended" || return
+    eventually "$generous" all_answer 3 web &&
+        [ "$(web_pids 2)" = "$pods" ] ||
+        because "the pod on node2 has ended" || return
     on 2 initctl start k3s || return
     within "$generous" unit_is 2 k3s up
 }
@@ -35,7 +37,10 @@ leftovers() {
         iptables-save | grep -E "^:(KUBE|FLANNEL|CNI)-"'
 }
 
-is_available() { kube wait deployment/web --for='jsonpath={.status.availableReplicas}=3' --timeout=10s && all_answer 1 web; }
+is_available() {
+    kube wait deployment/web --for='jsonpath={.status.availableReplicas}=3' --timeout=10s &&
+        all_answer 1 web
+}
 
 stop_of_pods_leaves_nothing() {
     local kind before
@@ -48,7 +53,9 @@ stop_of_pods_leaves_nothing() {
     on 3 initctl stop k3s-pods || return
     within "$generous" unit_is 3 k3s-pods off || return
     [ -z "$(leftovers 3)" ] || because "left: $(leftovers 3)" || return
-    on 3 iptables -t nat -X MINE && unit_is 3 wg0 up || because "it took away what is not the pods'" || return
+    on 3 iptables -t nat -X MINE &&
+        unit_is 3 wg0 up ||
+        because "it took away what is not the pods'" || return
 
     on 3 initctl start k3s-pods || return
     eventually "$generous" is_available || because "the pods are not back: $(kube get pods -o wide)"
@@ -89,7 +96,9 @@ spec:
 END
     kube wait pod/rival --for=condition=Ready --timeout=120s || return
     within "$generous" on 3 sh -c 'netstat -ltn | grep ":7946 "' || because "the pod does not take the port" || return
-    on 3 initctl start gossip && within "$generous" unit_is 3 gossip up || because "gossip does not get its port back" || return
+    on 3 initctl start gossip &&
+        within "$generous" unit_is 3 gossip up ||
+        because "gossip does not get its port back" || return
     on 3 node-agent join "$lan.11" || return
     kube delete pod rival
 }

@@ -8,7 +8,9 @@ lock=(configmap clusteros-k3s-restart --namespace=kube-system)
 agent_says() { grep -F "$2" "$LAB_STATE/node$1/log/node-agent.log"; }
 
 # `certificate_warnings K` prints the warnings about certificates in the status of node K.
-certificate_warnings() { on "$1" node-agent status --json | jq -er '[.warnings[]? | select(contains("certificate"))] | join("; ")'; }
+certificate_warnings() {
+    on "$1" node-agent status --json | jq -er '[.warnings[]? | select(contains("certificate"))] | join("; ")'
+}
 
 # node-agent is stopped meanwhile, or it might renew the certificates before the check has seen them.
 status_warns() {
@@ -16,7 +18,9 @@ status_warns() {
     echo 320 >"$server_files/etc/k3s/certificate-age" || return
     rm "$server_files"/lib/k3s/server/tls/client-admin.crt || return
     for k in 1 2; do
-        said=$(certificate_warnings "$k") && [ -z "$said" ] || because "node$k warns of new certificates: $said" || return
+        said=$(certificate_warnings "$k") &&
+            [ -z "$said" ] ||
+            because "node$k warns of new certificates: $said" || return
         pid=$(unit "$k" k3s pid)
         on "$k" initctl stop node-agent --wait=120 || return
         on "$k" initctl restart k3s || return
@@ -30,9 +34,11 @@ status_warns() {
 # `renews K PID PODS` waits until node K has renewed its certificates, in a k3s other than PID, and with the same pods.
 renews() {
     # The agent logs the renewal only after k3s has restarted, so the second wait is short.
-    within "$generous" agent_says "$1" 'the certificates of k3s are renewed' && within 10 k3s_is_new "$1" "$2" ||
+    within "$generous" agent_says "$1" 'the certificates of k3s are renewed' &&
+        within 10 k3s_is_new "$1" "$2" ||
         because "node$1 has not renewed them: $(agent_says "$1" k3s)" || return
-    [ "$(agent_says "$1" 'restarting k3s to renew' | wc -l)" = 1 ] || because "it has restarted k3s more than once" || return
+    [ "$(agent_says "$1" 'restarting k3s to renew' | wc -l)" = 1 ] ||
+        because "it has restarted k3s more than once" || return
     [ -z "$(certificate_warnings "$1")" ] || because "node$1 still says: $(certificate_warnings "$1")" || return
     [ "$(web_pids "$1")" = "$3" ] || because "the pods' processes were $3, and are $(web_pids "$1")"
 }
@@ -46,7 +52,8 @@ nodes_renew() {
 
     on 1 initctl start node-agent || return
     on 2 initctl start node-agent || return
-    within "$generous" agent_says 1 'the server other restarts its k3s first' || because "node1 does not wait: $(agent_says 1 k3s)" || return
+    within "$generous" agent_says 1 'the server other restarts its k3s first' ||
+        because "node1 does not wait: $(agent_says 1 k3s)" || return
     renews 2 "$agent" "$agent_pods" || return
     [ "$(unit 1 k3s pid)" = "$server" ] || because "node1 has restarted k3s without the lock" || return
 

@@ -2,7 +2,9 @@
 # shellcheck shell=bash disable=SC2154
 
 # `ask_with FILE` asks the API from node2, which is another computer on node1's network, with that kubeconfig.
-ask_with() { on 2 sh -c 'cat >/tmp/kubeconfig && k3s kubectl --kubeconfig /tmp/kubeconfig get node node1' <"$1"; }
+ask_with() {
+    on 2 sh -c 'cat >/tmp/kubeconfig && k3s kubectl --kubeconfig /tmp/kubeconfig get node node1' <"$1"
+}
 
 kubeconfig_works() {
     local pair option address lan=${LAB_NET%.*}.11 mesh

@@ -24,12 +24,15 @@ node_names_the_clock() {
     answerer=$!
 
     # At rest node-agent looks at k3s only once an hour.
-    on 3 initctl restart node-agent && on 3 systemctl restart --no-block k3s || status=1
+    on 3 initctl restart node-agent &&
+        on 3 systemctl restart --no-block k3s || status=1
     eventually "$generous" status_names_the_clock || because "the status is: $(on 3 node-agent status)" || status=1
     within "$generous" grep -F "warning: $too_far" "$LAB_STATE/node3/log/node-agent.log" ||
         because "the log does not say it" || status=1
 
-    on 3 iptables -w -D "${rule[@]}" && within "$generous" unit_is 3 k3s up || because "k3s is not back" || status=1
+    on 3 iptables -w -D "${rule[@]}" &&
+        within "$generous" unit_is 3 k3s up ||
+        because "k3s is not back" || status=1
     ! status_names_the_clock || because "a node that has joined still says it" || status=1
 
     end_jobs "$answerer"

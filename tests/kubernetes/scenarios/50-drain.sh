@@ -23,7 +23,8 @@ nodes_reach_each_other() {
 
 # `is_back K` waits until node K has uncordoned itself, and its pods are reachable.
 is_back() {
-    within "$generous" unit_is "$1" k3s-node 'done' || because "k3s-node on node$1 is $(unit "$1" k3s-node state)" || return
+    within "$generous" unit_is "$1" k3s-node 'done' ||
+        because "k3s-node on node$1 is $(unit "$1" k3s-node state)" || return
     ! is_cordoned "$1" || because "node$1 is still cordoned" || return
     eventually "$generous" nodes_reach_each_other || because "the pods do not answer: $(kube get pods -o wide)"
 }
@@ -67,7 +68,8 @@ loses_no_request() {
     end_jobs "$client"
     echo "node$1: $(grep -c '^ok$' "$log") requests answered; $(last_drain "$1")"
     [ "$status" = 0 ] || return
-    ! grep -v '^ok$' "$log" || because "$(grep -vc '^ok$' "$log") of $(wc -l <"$log") requests were lost; $(last_drain "$1")"
+    ! grep -v '^ok$' "$log" ||
+        because "$(grep -vc '^ok$' "$log") of $(wc -l <"$log") requests were lost; $(last_drain "$1")"
 }
 
 pods_are_named() {
@@ -99,10 +101,12 @@ drain_by_hand() {
 
 budget_holds() {
     local k said pods
-    pods=$(pods_of web) && k=$(head -n 1 <<<"$pods" | cut -d ' ' -f 2 | tr -d node)
+    pods=$(pods_of web) &&
+        k=$(head -n 1 <<<"$pods" | cut -d ' ' -f 2 | tr -d node)
     kube patch pdb web --type=merge -p '{"spec": {"minAvailable": 2}}' || return
     eventually "$generous" kube wait pdb/web --for='jsonpath={.status.desiredHealthy}=2' --timeout=5s || return
-    eventually "$generous" agent_prints 1 status 'never allows an eviction.*default/web' || because "no warning names the budget" || return
+    eventually "$generous" agent_prints 1 status 'never allows an eviction.*default/web' ||
+        because "no warning names the budget" || return
 
     # On a busy machine a short drain may not get to its first eviction.
     said=$(drain_by_hand "$k" 10)
@@ -133,7 +137,8 @@ no_other_node() {
     eventually "$generous" is_away || return
 
     said=$(drain_by_hand 2 120)
-    [[ $said == *'(no other node is Ready and schedulable): '*default/web-*'exit 1' ]] || because "node2 said: $said" || return
+    [[ $said == *'(no other node is Ready and schedulable): '*default/web-*'exit 1' ]] ||
+        because "node2 said: $said" || return
     [ "$(pods_of web | grep ' node2 ')" = "$pods" ] || because "the pods were $pods, and are $(pods_of web)"
 }
 

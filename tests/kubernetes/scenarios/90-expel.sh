@@ -4,7 +4,8 @@
 nodes_are() { [ "$(kube get nodes -o 'jsonpath={.items[*].metadata.name}')" = "$1" ]; }
 
 the_only_server_stays() {
-    refuses 'would stop' on 3 node-agent expel node1 && refuses 'needs a server that stays' on 3 node-agent remove node1
+    refuses 'would stop' on 3 node-agent expel node1 &&
+        refuses 'needs a server that stays' on 3 node-agent remove node1
 }
 
 # The command runs on an agent, which may not delete a Node.
@@ -35,7 +36,8 @@ remove_completes_by_itself() {
     volume_on node2 || return
     # shellcheck disable=SC2016 # the node's shell expands it
     on 2 sh -c 'echo $$ >/run/remove.pid && exec node-agent remove node2' >"$said" 2>&1 &
-    within "$generous" grep -q 'is recorded, and goes on' "$said" && grep -q 'will be lost: on-node2, in /srv/photos' "$said" ||
+    within "$generous" grep -q 'is recorded, and goes on' "$said" &&
+        grep -q 'will be lost: on-node2, in /srv/photos' "$said" ||
         because "it said: $(cat "$said")" || return
     on 2 sh -c 'xargs kill -KILL </run/remove.pid'
     ! grep on-node1 "$said" || because "a volume of node1 is named" || return

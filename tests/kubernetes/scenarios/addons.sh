@@ -11,7 +11,10 @@ system() { kube --namespace=kube-system "$@"; }
 run_on() { [[ $(replicas "$coredns") == "$1" && $(replicas "$traefik") == "$1" ]]; }
 # Fails the check, and shows where the pods are.
 fail_with_pods() { because "the pods are: $(system get pods -o wide)"; }
-both_are_spread() { { eventually 240 are_apart "$coredns" && eventually 120 are_apart "$traefik"; } || fail_with_pods; }
+
+both_are_spread() {
+    { eventually 240 are_apart "$coredns" && eventually 120 are_apart "$traefik"; } || fail_with_pods
+}
 
 # A server checks the add-ons soon after its node-agent starts, and otherwise perhaps only after ten minutes. So
 # `hasten` restarts the agent, and the waits for its work are shorter than ten minutes.
@@ -43,7 +46,8 @@ two_nodes() {
 }
 
 a_drain_leaves_none_pending() {
-    on 2 initctl stop k3s-node --wait=150 && eventually 120 run_on 'node1 node1' || fail_with_pods || return
+    on 2 initctl stop k3s-node --wait=150 &&
+        eventually 120 run_on 'node1 node1' || fail_with_pods || return
     ! agent_prints 1 status 'coredns|traefik'
 }
 

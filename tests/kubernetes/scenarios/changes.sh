@@ -99,7 +99,8 @@ has_writes() { [ "$(writes)" -ge "$1" ]; }
 
 # `api_goes_on N` waits for N more writes, and fails if one was ever lost.
 api_goes_on() {
-    eventually "$generous" has_writes $(($(writes) + $1)) || because "the stream has stopped: $(tail -n 1 "$checks/stream")" || return
+    eventually "$generous" has_writes $(($(writes) + $1)) ||
+        because "the stream has stopped: $(tail -n 1 "$checks/stream")" || return
     ! grep -B 3 ^lost "$checks/stream"
 }
 
@@ -136,7 +137,8 @@ none_is_cordoned() { [ "$(kube get nodes --field-selector spec.unschedulable=fal
 all_work() {
     local k
     for k in 1 2 3; do
-        eventually "$generous" runs_kept "$k" || because "node$k does not run $kept: $(on "$k" node-agent status)" || return
+        eventually "$generous" runs_kept "$k" ||
+            because "node$k does not run $kept: $(on "$k" node-agent status)" || return
     done
     eventually "$generous" none_is_cordoned || return
     eventually "$generous" all_answer 4 web || return
@@ -162,7 +164,8 @@ share_without_node3() {
     share "$@" || return
     all_log "$version waits: " 1 2 || return
     api_goes_on 20 || return
-    [ "$(unit 1 k3s pid) $(unit 2 k3s pid)" = "$pids" ] || because "a k3s has restarted without a spare server" || return
+    [ "$(unit 1 k3s pid) $(unit 2 k3s pid)" = "$pids" ] ||
+        because "a k3s has restarted without a spare server" || return
     lab start 3
 }
 

@@ -16,7 +16,9 @@ finding() {
 # the post first, because these two commands make a server inspect the cluster.
 shows() {
     is_posted 240 ".*$3" || return
-    eventually "$generous" finding "$@" && eventually "$generous" agent_prints "$1" status "$3" || because "$(on "$1" node-agent status)" || return
+    eventually "$generous" finding "$@" &&
+        eventually "$generous" agent_prints "$1" status "$3" ||
+        because "$(on "$1" node-agent status)" || return
     echo "$2" >>"${SEEN_FINDINGS:-/dev/null}"
     eventually "$generous" agent_prints "$1" nodes "$3" || because "$(on "$1" node-agent nodes)"
 }
@@ -123,7 +125,12 @@ no_agent_is_blamed_for_the_server() {
 }
 
 open_apps_are() { [ "$(on 1 node-agent alerts | grep -c 'default/app-')" = "$1" ]; }
-nodes_are_calm() { agent_prints 1 alerts 'sends the alerts' && ! agent_prints 1 alerts ' node[0-9]/'; }
+
+nodes_are_calm() {
+    agent_prints 1 alerts 'sends the alerts' &&
+        ! agent_prints 1 alerts ' node[0-9]/'
+}
+
 is_not_ready() { ! is_ready "$1"; }
 
 # The test ends when Kubernetes has noticed the death too, and a later fault has been posted.
@@ -142,7 +149,8 @@ a_dead_node_makes_one_post() {
     eventually "$generous" is_not_ready 3 || return
     kube annotate deployment excluded-here clusteros-alerts- || return
     is_posted 120 '.*default/excluded-here' || return
-    [ "$(grep -cE 'node3|default/app-' "$posts")" = 1 ] && has_post '.*default/app-.*its node node3 is down' ||
+    [ "$(grep -cE 'node3|default/app-' "$posts")" = 1 ] &&
+        has_post '.*default/app-.*its node node3 is down' ||
         because "the posts are: $(cat "$posts")" || return
     open_apps_are 30 || because "$(on 1 node-agent alerts)" || return
     kube delete deployments -l group=apps --wait=false

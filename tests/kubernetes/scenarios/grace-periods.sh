@@ -116,7 +116,8 @@ server_waits() {
     reports 1 cut-short ''
 }
 
-# `interrupt SIGNAL PODS` sends that signal to the PID 1 of node2 while db2 stops.
+# `interrupt SIGNAL PODS` sends that signal to the PID 1 of node2 while db2 stops. After the next boot, the findings
+# must name PODS as cut short.
 interrupt() {
     local pid
     pid=$(pid1 2) || return

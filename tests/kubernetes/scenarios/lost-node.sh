@@ -40,7 +40,9 @@ END
 is_on() { [ "$(pods_of "$1" | cut -d ' ' -f 2 | sort | xargs)" = "${*:2}" ]; }
 
 # `answers_all NAME` sends 20 requests from node3 to that Service.
-answers_all() { on 3 sh -c "for _ in \$(seq 20); do timeout 2 wget -q -O /dev/null http://$(service_address "$1")/ || exit; done"; }
+answers_all() {
+    on 3 sh -c "for _ in \$(seq 20); do timeout 2 wget -q -O /dev/null http://$(service_address "$1")/ || exit; done"
+}
 
 workloads() {
     kube cordon node1 || return
@@ -71,7 +73,7 @@ suspect_falsely() {
 suspicion_loses_nothing() {
     local name status=0 senders=() log=$LAB_STATE/node3/requests
     for name in web web-only; do
-        nsenter -t "$(cut -d ' ' -f 1 "$LAB_STATE/node3/pid")" -n "$bed_sources/requests.pl" "$(service_address "$name")" >>"$log" &
+        nsenter -t "$(pid1 3)" -n "$bed_sources/requests.pl" "$(service_address "$name")" >>"$log" &
         senders+=($!)
     done
     suspect_falsely || status=$?

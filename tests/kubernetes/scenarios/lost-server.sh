@@ -24,7 +24,8 @@ finds_another_server() {
     local server
     server=$(joined_server) || return
     bed_kill "$server" || return
-    eventually "$generous" agent_prints 4 status '^kubernetes not known; .*the API at 127.0.0.1:6444' || because "$(on 4 node-agent status)" || return
+    eventually "$generous" agent_prints 4 status '^kubernetes not known; .*the API at 127.0.0.1:6444' ||
+        because "$(on 4 node-agent status)" || return
     eventually "$generous" agent_prints 4 status '^kubernetes Ready' || because "$(on 4 node-agent status)" || return
     eventually "$generous" is_ready 4
 }

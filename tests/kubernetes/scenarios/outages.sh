@@ -4,7 +4,8 @@
 
 # `both_say K PATTERN` waits until the status of node K, and `nodes` on node3, have a matching line.
 both_say() {
-    eventually "$generous" agent_prints "$1" status "$2" || because "the status is: $(on "$1" node-agent status)" || return
+    eventually "$generous" agent_prints "$1" status "$2" ||
+        because "the status is: $(on "$1" node-agent status)" || return
     eventually "$generous" agent_prints 3 nodes "$2" || because "the nodes are: $(on 3 node-agent nodes)"
 }
 
@@ -52,7 +53,9 @@ END
 }
 
 # `runs_elsewhere NAME COUNT` succeeds if so many of its pods are ready on other nodes than node2.
-runs_elsewhere() { [ "$(kube get pods -l "app=$1" --field-selector 'spec.nodeName!=node2' | grep -c ' 1/1 ')" = "$2" ]; }
+runs_elsewhere() {
+    [ "$(kube get pods -l "app=$1" --field-selector 'spec.nodeName!=node2' | grep -c ' 1/1 ')" = "$2" ]
+}
 
 # The restarted node-agent of the server has never seen node2 alive.
 deployment_moves() {

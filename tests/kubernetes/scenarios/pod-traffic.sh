@@ -18,11 +18,13 @@ traffic_is_expected() {
 }
 
 trial_notices_the_fault() {
-    on 2 initctl reboot && eventually "$generous" powered baseline 2 '.wrong == "no pod of this node answers a ping"'
+    on 2 initctl reboot &&
+        eventually "$generous" powered baseline 2 '.wrong == "no pod of this node answers a ping"'
 }
 
 trial_passes_without_the_fault() {
-    on 2 sh -c "iptables -D $fault" && eventually "$generous" on 2 test -e /esp/loader/entries/clusteros-2.conf
+    on 2 sh -c "iptables -D $fault" &&
+        eventually "$generous" on 2 test -e /esp/loader/entries/clusteros-2.conf
 }
 
 check pod-traffic-is-expected traffic_is_expected

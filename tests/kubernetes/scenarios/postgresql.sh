@@ -23,7 +23,8 @@ database_runs() {
     rm -f "$LAB_STATE/node2/etc/units.d/bed.toml" || return
     on 2 initctl reload || return
     postgresql_up 'hostPath: {path: /var/lib/rancher/database}' || return
-    eventually "$generous" sql -c 'create table rows (id serial primary key)' || because "$(cat "$volume/log"; kube describe pod postgresql-0)"
+    eventually "$generous" sql -c 'create table rows (id serial primary key)' ||
+        because "$(cat "$volume/log"; kube describe pod postgresql-0)"
 }
 
 insert='insert into rows default values returning id'
@@ -43,7 +44,9 @@ has_logged() { [ "$(grep -c "$2" "$volume/log")" = "$1" ]; }
 slow_transaction() {
     {
         echo "begin; $insert;"
-        within "$very_generous" has_logged "$1" 'received smart shutdown request' && sleep 50 && echo 'commit;'
+        within "$very_generous" has_logged "$1" 'received smart shutdown request' &&
+            sleep 50 &&
+            echo 'commit;'
     } | sql >"$checks/slow" && cat "$checks/slow" >>"$committed"
 }
 
@@ -61,6 +64,8 @@ upgrade_node2() {
 # has lost no row. In a slow round, an open transaction delays the shutdown.
 round() {
     local client='' command lost
+    # PostgreSQL has started once before the first round.
+    local starts=$(($1 + 1))
     if [ "$2" = slow ]; then
         rm -f "$checks/slow"
         slow_transaction "$1" &
@@ -70,16 +75,18 @@ round() {
 
     "${@:3}" &
     command=$!
-    eventually "$generous" powered has_logged $(($1 + 1)) 'ready to accept connections'
+    eventually "$generous" powered has_logged "$starts" 'ready to accept connections'
     eventually "$generous" has_exited "$command" || kill "$command"
     wait "$command" || because "$3 has failed" || return
 
-    has_logged $(($1 + 1)) 'cluster state: *shut down$' && has_logged 0 'automatic recovery' ||
+    has_logged "$starts" 'cluster state: *shut down$' &&
+        has_logged 0 'automatic recovery' ||
         because "PostgreSQL was not shut down, or is not back: $(tail -n 12 "$volume/log")" || return
     [ -z "$client" ] || wait "$client" || because "the open transaction was not committed" || return
 
     within "$generous" has_more_rows $(($(wc -l <"$committed") + 3)) || because "the client writes no more" || return
-    sort "$committed" >"$checks/expected" && lost=$(sql -c 'select id from rows' | sort | comm -13 - "$checks/expected")
+    sort "$committed" >"$checks/expected" &&
+        lost=$(sql -c 'select id from rows' | sort | comm -13 - "$checks/expected")
     [ -z "$lost" ] || because "committed rows are lost: $lost" || return
     within "$generous" unit_is 2 k3s-node 'done'
 }

@@ -1,6 +1,6 @@
 # An hour of ordinary work sends no alert, with the default of `alerts.after`: rollouts, one of which lacks pods for
 # longer than that delay, scaling to zero, finished Jobs, and a rolling reboot of three servers and an agent. As a
-# control, an app then breaks while k3s is stopped on the server that has looked so far, and another one must report it.
+# control, an app then breaks while k3s is stopped on the server that inspects the cluster. Another one must report it.
 #
 # QUIET_MINUTES=N shortens the hour. Each kind of work is still done once.
 #
@@ -20,7 +20,11 @@ apps_start() {
     alerts_up || return
     quiet_since=$SECONDS || return
     web_up web 3 || return
-    { workload DaemonSet daemon 'sleep 86400' && workload StatefulSet db 'sleep 86400' && cron_job tick true; } | apply || return
+    {
+        workload DaemonSet daemon 'sleep 86400' &&
+            workload StatefulSet db 'sleep 86400' &&
+            cron_job tick true
+    } | apply || return
     rolled_out daemonset/daemon statefulset/db
 }
 
@@ -62,11 +66,17 @@ a_rolling_reboot() {
     for k in 1 2 3 4; do
         lab stop "$k" || return
         lab start "$k" || return
-        eventually "$generous" unit_is "$k" k3s up && eventually "$generous" takes_pods "$k" || because "node$k is not back" || return
+        eventually "$generous" unit_is "$k" k3s up &&
+            eventually "$generous" takes_pods "$k" ||
+            because "node$k is not back" || return
     done
     is_quiet
 }
-takes_pods() { is_ready "$1" && [ -z "$(kube get node "node$1" -o 'jsonpath={.spec.unschedulable}')" ]; }
+
+takes_pods() {
+    is_ready "$1" &&
+        [ -z "$(kube get node "node$1" -o 'jsonpath={.spec.unschedulable}')" ]
+}
 
 the_rest_of_the_hour() { work_until "$quiet_seconds"; }
 

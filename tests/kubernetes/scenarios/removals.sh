@@ -72,7 +72,9 @@ the_address_moves_before_the_drain() {
     on 3 node-agent remove node2 >"$said" 2>&1 &
     # The waits in this file are shorter than the five minutes after which the server would check anyway.
     eventually 120 cordon_is true || because "it said: $(cat "$said")" || return
-    holds 3 && ! holds 2 || because "node2 is cordoned, and holds the address" || return
+    holds 3 &&
+        ! holds 2 ||
+        because "node2 is cordoned, and holds the address" || return
     grep 'will be lost: db, claimed by default/data-db-0, in /var/lib/rancher/db' "$said"
 }
 
@@ -110,12 +112,16 @@ a_foreign_finalizer_is_named() {
     kube patch node node3 -p 'metadata: {finalizers: [example.com/disks]}' || return
     bed_kill 3 || return
     on 1 node-agent remove node3 >"$said" 2>&1 &
-    line=$(eventually "$generous" agent_prints 1 status 'the finalizer example.com/disks holds the Node node3') || because "it said: $(cat "$said")" || return
+    line=$(eventually "$generous" agent_prints 1 status 'the finalizer example.com/disks holds the Node node3') ||
+        because "it said: $(cat "$said")" || return
     on 1 sh -c "k3s kubectl ${line##*k3s kubectl }" || return
     wait $!
 }
 
-a_dead_node_is_removed() { refuses NotFound kube get node node3 && eventually 150 web_is_on 'node1 node1 node1'; }
+a_dead_node_is_removed() {
+    refuses NotFound kube get node node3 &&
+        eventually 150 web_is_on 'node1 node1 node1'
+}
 
 for step in node2_has_work a_terminal_is_asked_first the_address_moves_before_the_drain a_removal_that_waits_is_cancelled \
     an_earlier_record_removes_nothing no_pod_outlives_its_node a_foreign_finalizer_is_named a_dead_node_is_removed; do

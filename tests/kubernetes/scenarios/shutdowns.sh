@@ -61,7 +61,8 @@ stop_loses_no_request() {
     eventually "$generous" all_answer 3 web-all || return
     nsenter -t "$(pid1 3)" -n "$bed_sources/requests.pl" "$(service_address web-all)" >"$log" &
     client=$!
-    lab stop "$1" && within 30 has_lines "$log" $(($(wc -l <"$log") + 100)) || status=1
+    lab stop "$1" &&
+        within 30 has_lines "$log" $(($(wc -l <"$log") + 100)) || status=1
     end_jobs "$client"
     sort "$log" | uniq -c
     [ "$status" = 0 ] || because "the stop has failed, or a request hangs" || return
@@ -86,20 +87,28 @@ all_on_node3() {
 }
 
 # The API is off, so only the processes show the replacement.
-slow_runs_on_an_agent() { grep 'sleep 100000' <<<"$(on 2 ps -o args && on 3 ps -o args)" | grep trap; }
+slow_runs_on_an_agent() {
+    grep 'sleep 100000' <<<"$(on 2 ps -o args && on 3 ps -o args)" | grep trap
+}
 
-is_spread() { [ "$(pods_of web | cut -d ' ' -f 2 | sort -u | xargs)" = 'node1 node2 node3' ] && all_answer 1 web; }
+is_spread() {
+    [ "$(pods_of web | cut -d ' ' -f 2 | sort -u | xargs)" = 'node1 node2 node3' ] &&
+        all_answer 1 web
+}
 
 agents_boot_first() {
     bed_kill 2 || return
     bed_kill 3 || return
     lab start 3 || return
     lab start 2 || return
-    eventually "$generous" agent_prints 2 status '^kubernetes not known; every k3s server is off' || because "$(on 2 node-agent status)"
+    eventually "$generous" agent_prints 2 status '^kubernetes not known; every k3s server is off' ||
+        because "$(on 2 node-agent status)"
 }
 
 pods_are_spread() {
-    lab start 1 && eventually 180 is_spread || because "the pods are: $(kube get pods -o wide)" || return
+    lab start 1 &&
+        eventually 180 is_spread ||
+        because "the pods are: $(kube get pods -o wide)" || return
     kube delete statefulset slow --cascade=orphan || return
     kube delete pod slow-0 --grace-period=1
 }

@@ -9,12 +9,15 @@
 # The server whose power is cut.
 cut_server=''
 
-servers_have_labels() { [ "$(kube get nodes -l node-role.kubernetes.io/etcd=true -o 'jsonpath={.items[*].metadata.name}')" = 'node1 node2 node3' ]; }
+servers_have_labels() {
+    [ "$(kube get nodes -l node-role.kubernetes.io/etcd=true -o 'jsonpath={.items[*].metadata.name}')" = 'node1 node2 node3' ]
+}
 
 three_voters() {
     local k
     for k in 1 2 3; do
-        eventually "$generous" sees_three_voters "$k" || because "the etcd of node$k does not have three voters" || return
+        eventually "$generous" sees_three_voters "$k" ||
+            because "the etcd of node$k does not have three voters" || return
     done
     eventually "$generous" servers_have_labels || because "the nodes are: $(kube get nodes)"
 }
@@ -52,7 +55,9 @@ ingress_answers() {
     refuses '404 Not Found' ask_ingress 4 other.test
 }
 
-write_note() { kube apply --server-side --validate=false --request-timeout=10s -f - <<<'{"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "note"}}'; }
+write_note() {
+    kube apply --server-side --validate=false --request-timeout=10s -f - <<<'{"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "note"}}'
+}
 
 writes_after_a_cut() {
     cut_server=$(leading_server) || return
@@ -75,7 +80,11 @@ server_rejoins() {
 }
 
 addons_answer() { eventually 120 resolves && ingress_answers; }
-remove_workloads() { kube delete ingress/web configmap/note deployment/client deployment/late && web_down web; }
+
+remove_workloads() {
+    kube delete ingress/web configmap/note deployment/client deployment/late &&
+        web_down web
+}
 
 check servers-are-three-voters three_voters
 check servers-workloads workloads

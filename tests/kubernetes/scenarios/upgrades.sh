@@ -100,13 +100,16 @@ image_without_pods_is_rolled_back() {
     release 3 4 "echo 60 >/run/image/trial-seconds; mount --bind /usr/bin/busybox $node_parts/cni/bridge" || return
     refuses 'no new pod started on it' rollout --without node1 /4.upgrade || return
     has_booted 2 '3 4 4 4 3' || because "it has booted: $(on 2 cat /esp/boots)" || return
-    [ "$(on 2 initctl logs upgrade | grep -c 'of 4 has failed: no new pod')" = 3 ] || because "the log lacks a failure" || return
+    [ "$(on 2 initctl logs upgrade | grep -c 'of 4 has failed: no new pod')" = 3 ] ||
+        because "the log lacks a failure" || return
     # The short trial must not be the cause.
     grep clusteros-probe <<<"$(kube get events -n kube-system --field-selector reason=FailedCreatePodSandBox)"
 }
 
 # `last_attempt VERSION` saves time: it leaves that image of the server one attempt.
-last_attempt() { on 1 sh -c "cd /esp/loader/entries && mv clusteros-$1+*.conf clusteros-$1+1-2.conf"; }
+last_attempt() {
+    on 1 sh -c "cd /esp/loader/entries && mv clusteros-$1+*.conf clusteros-$1+1-2.conf"
+}
 
 no_device='echo 100 >/run/image/trial-seconds; rm /run/image/device'
 driver_fails='.wrong // "" | test("its pod default/driver-.* was not ready")'

@@ -5,7 +5,10 @@
 span=120
 
 # The counters of a process include those of the children that it has reaped.
-written() { on "$1" sh -c 'cat /proc/[0-9]*/io 2>/dev/null; true' | awk '$1 == "write_bytes:" { sum += $2 } END { printf "%.0f", sum }'; }
+written() {
+    on "$1" sh -c 'cat /proc/[0-9]*/io 2>/dev/null; true' |
+        awk '$1 == "write_bytes:" { sum += $2 } END { printf "%.0f", sum }'
+}
 
 # shellcheck disable=SC2154 # tests/kit/check.sh sets checks
 measures() {
