@@ -16,14 +16,16 @@ is_as_in_the_workflow() {
 five_nodes() {
     images/lab.sh up | tee "$checks/said"
     images/lab.sh down --purge
-    grep -qx '20 of 20 pings' "$checks/said" && [ "$(grep -c '^node. .* kernel ' "$checks/said")" = 5 ]
+    grep -qx '20 of 20 pings' "$checks/said" &&
+        [ "$(grep -c '^node. .* kernel ' "$checks/said")" = 5 ]
 }
 
 # The product refuses to start k3s without the controller memory.
 k3s_on_overlayfs() {
     local -x LAB_STATE=/srv/lab
     local status=0
-    images/lab.sh up 1 --k3s /test/k3s && images/lab.sh exec 1 grep -w memory /sys/fs/cgroup/cgroup.subtree_control ||
+    images/lab.sh up 1 --k3s /test/k3s &&
+        images/lab.sh exec 1 grep -w memory /sys/fs/cgroup/cgroup.subtree_control ||
         status=$?
     images/lab.sh down --purge
     return "$status"
@@ -31,7 +33,9 @@ k3s_on_overlayfs() {
 
 # `passes SUITE TEST...` runs these tests of a Rust suite, one at a time.
 passes() {
-    "/test/$1" --test-threads=1 "${@:2}" | tee "$checks/said" && grep -q "^test result: ok. $(($# - 1)) passed" "$checks/said"
+    local suite=$1 tests=("${@:2}")
+    "/test/$suite" --test-threads=1 "${tests[@]}" | tee "$checks/said" || return
+    grep -q "^test result: ok. ${#tests[@]} passed" "$checks/said"
 }
 
 check container is_as_in_the_workflow

@@ -103,7 +103,8 @@ labels() {
             .Labels["org.opencontainers.image.version"] == $version' --arg version "$(sed -n 's/^version = "\(.*\)"/\1/p' "$repo/Cargo.toml" | head -n 1)" ||
             because "$image has no version or no signal to stop it" || return
     done
-    docker image inspect cluster-os-node:latest | jq -e '.[0].Config.Healthcheck.Test | join(" ") | contains("initctl status")'
+    docker image inspect cluster-os-node:latest |
+        jq -e '.[0].Config.Healthcheck.Test | join(" ") | contains("initctl status")'
 }
 
 # --- five nodes ----------------------------------------------------------------------------------------------------
@@ -123,8 +124,11 @@ as_before() {
         [ "$(docker inspect --format '{{.Config.Hostname}} {{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}' "cluster-os-node$k")" = "node$k 10.90.0.$((9 + k))" ] ||
             because "cluster-os-node$k has another name or address" || return
     done
-    docker inspect cluster-os-node1 | jq -e '.[0].HostConfig.PortBindings | keys == ["51820/udp", "6443/tcp", "7946/tcp", "7946/udp"]' || because "node1 has other ports" || return
-    docker inspect cluster-os-node1 | jq -e '[.[0].Mounts[].Source | select(startswith("/sys"))] == []' || because "something of the host's /sys is mounted"
+    docker inspect cluster-os-node1 |
+        jq -e '.[0].HostConfig.PortBindings | keys == ["51820/udp", "6443/tcp", "7946/tcp", "7946/udp"]' ||
+        because "node1 has other ports" || return
+    docker inspect cluster-os-node1 | jq -e '[.[0].Mounts[].Source | select(startswith("/sys"))] == []' ||
+        because "something of the host's /sys is mounted"
 }
 
 # Repeats each check of the test suite of ClusterOS, and runs the commands of its documentation.
@@ -143,12 +147,14 @@ old_suite() {
         on_container "$k" ip link show wg0 || because "node$k has no wg0" || return
         on_container "$k" wg show wg0 | grep '^interface: wg0' || because "wg show fails on node$k" || return
         for to in "${nodes[@]}"; do
-            on_container "$k" ping -c 1 "$(mesh "$to")" >/dev/null || because "node$k does not reach node$to by wg0" || return
+            on_container "$k" ping -c 1 "$(mesh "$to")" >/dev/null ||
+                because "node$k does not reach node$to by wg0" || return
         done
     done
     for to in 2 3 4 5; do
         on_container 1 ping -c 1 -W 2 "node$to" || because "node1 does not reach node$to by its name" || return
-        docker logs cluster-os-node1 2>&1 | grep "node node$to authenticated successfully" || because "node$to was not authenticated" || return
+        docker logs cluster-os-node1 2>&1 | grep "node node$to authenticated successfully" ||
+            because "node$to was not authenticated" || return
     done
     docker logs cluster-os-node1 2>&1 | grep "K3S:" || because "docker logs says nothing of k3s"
 }
@@ -156,8 +162,10 @@ old_suite() {
 old_habits() {
     local k
     for k in "${nodes[@]}"; do
-        [ "$(on_container "$k" systemctl is-active node-agent.service)" = active ] || because "systemctl is-active node-agent.service is not active on node$k" || return
-        [ "$(on_container "$k" journalctl -u node-agent.service --no-pager -n 10 | wc -l)" -gt 0 ] || because "journalctl shows no line on node$k" || return
+        [ "$(on_container "$k" systemctl is-active node-agent.service)" = active ] ||
+            because "systemctl is-active node-agent.service is not active on node$k" || return
+        [ "$(on_container "$k" journalctl -u node-agent.service --no-pager -n 10 | wc -l)" -gt 0 ] ||
+            because "journalctl shows no line on node$k" || return
     done
 }
 
@@ -197,7 +205,9 @@ clean_stop() {
 status_names_a_dead_node() {
     local said
     docker kill cluster-os-node5 || return
-    ! said=$(lab status 2>&1) && [[ $said == *'node5 has died'* ]] || because "the status says: $said" || return
+    ! said=$(lab status 2>&1) &&
+        [[ $said == *'node5 has died'* ]] ||
+        because "the status says: $said" || return
     docker start cluster-os-node5 || return
     all_become "$generous" healthy 5
 }
@@ -260,7 +270,9 @@ cut_off_shows() {
     docker rm --force cluster-os-node7
 }
 health_says() {
-    docker inspect "cluster-os-node$1" | jq -r '.[0].State.Health.Log[-1].Output' | tee /dev/stderr | grep -E -- "$2" >/dev/null || because "the health of node$1 does not say '$2'"
+    docker inspect "cluster-os-node$1" | jq -r '.[0].State.Health.Log[-1].Output' | tee /dev/stderr |
+        grep -E -- "$2" >/dev/null ||
+        because "the health of node$1 does not say '$2'"
 }
 
 down_keeps_and_purge_does_not() {
@@ -277,11 +289,17 @@ down_keeps_and_purge_does_not() {
 foreign_ones_stay() {
     local said
     docker volume create --label com.docker.compose.project=cluster-os cluster-os_node2-var || return
-    ! said=$(lab up 2>&1) && [[ $said == *'has not made cluster-os_node2-var'* ]] || because "up says: $said" || return
-    ! lab down --purge && docker volume rm cluster-os_node2-var || because "the volume is purged" || return
+    ! said=$(lab up 2>&1) &&
+        [[ $said == *'has not made cluster-os_node2-var'* ]] ||
+        because "up says: $said" || return
+    ! lab down --purge &&
+        docker volume rm cluster-os_node2-var ||
+        because "the volume is purged" || return
 
     docker create --name cluster-os-node1 cluster-os-node:latest || return
-    ! said=$(lab start 1 2>&1) && [[ $said == *'has not made cluster-os-node1'* ]] || because "start says: $said" || return
+    ! said=$(lab start 1 2>&1) &&
+        [[ $said == *'has not made cluster-os-node1'* ]] ||
+        because "start says: $said" || return
     docker rm --volumes cluster-os-node1 || return
 
     # A lab of 0.2.0 has left a key, and a volume without the label.
@@ -308,35 +326,47 @@ k3s_mesh() {
 
 k3s_says() {
     local k
-    docker logs cluster-os-node1 2>&1 | grep "K3S:" | grep -E 'condition: enabled.* server node1 .*binary /usr/local/bin/k3s; address 10\.42\.[0-9.]+ on wg0; pid [0-9]+' || because "docker logs of node1 does not say how k3s was started: $(logs 1 | grep -E 'K3S:|k3s' | tail -n 1)" || return
-    docker exec cluster-os-node1 tail -100 /var/log/cluster-os/k3s-server.log | grep k3s || because "k3s-server.log has no line" || return
+    docker logs cluster-os-node1 2>&1 | grep "K3S:" |
+        grep -E 'condition: enabled.* server node1 .*binary /usr/local/bin/k3s; address 10\.42\.[0-9.]+ on wg0; pid [0-9]+' ||
+        because "docker logs of node1 does not say how k3s was started: $(logs 1 | grep -E 'K3S:|k3s' | tail -n 1)" || return
+    docker exec cluster-os-node1 tail -100 /var/log/cluster-os/k3s-server.log | grep k3s ||
+        because "k3s-server.log has no line" || return
     for k in 2 3 4 5; do
-        within "$generous" logs_say "$k" "K3S: .* agent node$k joins .*$(mesh 1)" || because "k3s on node$k is no agent of node1: $(logs "$k" | grep 'K3S:' | tail -n 1)" || return
+        within "$generous" logs_say "$k" "K3S: .* agent node$k joins .*$(mesh 1)" ||
+            because "k3s on node$k is no agent of node1: $(logs "$k" | grep 'K3S:' | tail -n 1)" || return
     done
     all_become "$generous" healthy "${nodes[@]}"
 }
 
 # `next_address K` moves node K to its next mesh address, as an address conflict would. A k3s agent must then restart
 # with the new address. A server whose etcd knows the old address must log instructions instead.
-next_address() { on_container "$1" sh -c 'sed -i "s/\"attempt\": 0/\"attempt\": 1/" /var/lib/cluster-os/address.json && initctl restart --wait node-agent'; }
+next_address() {
+    on_container "$1" sh -c 'sed -i "s/\"attempt\": 0/\"attempt\": 1/" /var/lib/cluster-os/address.json && initctl restart --wait node-agent'
+}
+
 k3s_follows() {
     local agent server k
     agent=$(mesh 5) server=$(mesh 1)
 
     next_address 5 || return
     # The waits of 30 s are shorter than the interval of the agent's poll, which is a minute.
-    within 30 logs_say 5 "this node's mesh address was $agent and is [0-9.]*: k3s starts again if it runs" || because "node5 does not start k3s again" || return
+    within 30 logs_say 5 "this node's mesh address was $agent and is [0-9.]*: k3s starts again if it runs" ||
+        because "node5 does not start k3s again" || return
     [ "$(mesh 5)" != "$agent" ] || because "node5 is still $agent" || return
-    within "$generous" logs_say 5 "K3S: .*; address $(mesh 5) on wg0" || because "k3s on node5 is not started with $(mesh 5)" || return
-    on_container 5 grep "node-ip: \"$(mesh 5)\"" /etc/rancher/k3s/config.yaml || because "config.yaml of node5 has the old address" || return
+    within "$generous" logs_say 5 "K3S: .*; address $(mesh 5) on wg0" ||
+        because "k3s on node5 is not started with $(mesh 5)" || return
+    on_container 5 grep "node-ip: \"$(mesh 5)\"" /etc/rancher/k3s/config.yaml ||
+        because "config.yaml of node5 has the old address" || return
 
     on_container 1 mkdir -p /var/lib/rancher/k3s/server/db/etcd/member/wal || return
     next_address 1 || return
-    within 30 logs_say 1 "unable to move k3s from $server to $(mesh 1): its etcd knows this server by $server; where another server runs" || because "node1 does not say what to do" || return
+    within 30 logs_say 1 "unable to move k3s from $server to $(mesh 1): its etcd knows this server by $server; where another server runs" ||
+        because "node1 does not say what to do" || return
     ! logs_say 1 "k3s starts again" || because "k3s on node1 was started again" || return
     for k in "${nodes[@]}"; do
         # This wait is shorter than the lifetime of a WireGuard session.
-        within 60 on_container "$k" ping -c 1 -W 1 "$(mesh 1)" || because "node$k does not reach node1 at $(mesh 1)" || return
+        within 60 on_container "$k" ping -c 1 -W 1 "$(mesh 1)" ||
+            because "node$k does not reach node1 at $(mesh 1)" || return
     done
 }
 
@@ -356,7 +386,8 @@ kmsg_remedy() {
         echo "this host lets everyone read its messages"
         return
     fi
-    flags=$(grep -o -- '--device /dev/kmsg --cap-add SYSLOG' <<<"$told") || because "the remedy names no flags" || return
+    flags=$(grep -o -- '--device /dev/kmsg --cap-add SYSLOG' <<<"$told") ||
+        because "the remedy names no flags" || return
     # shellcheck disable=SC2086 # $flags is split into arguments
     [ "$(kmsg $flags | jq -r .state)" = fine ] || because "with $flags it is $(kmsg $flags)"
 }
@@ -421,7 +452,8 @@ replaced_container() {
 
     within "$generous" docker exec node2 node-agent status --check || return
     within "$generous" is_connected || return
-    [ "$(docker exec node2 cat /var/lib/cluster-os/identity.json)" = "$before" ] || because "node2 is another node" || return
+    [ "$(docker exec node2 cat /var/lib/cluster-os/identity.json)" = "$before" ] ||
+        because "node2 is another node" || return
     docker exec node2 node-agent status | grep 8443 || because "node2 has lost its settings" || return
     docker rm --force node1 node2
 }

@@ -95,7 +95,8 @@ type_line() {
 prerequisites() {
     read_guide ../../README Install
     follow 'apt-get install' as_owner || return
-    ! as_owner sh -c 'command -v rustup || command -v micromamba' || because "the system has more than Debian's Rust" || return
+    ! as_owner sh -c 'command -v rustup || command -v micromamba' ||
+        because "the system has more than Debian's Rust" || return
     echo "# $(as_owner rustc --version)" >&3
 }
 
@@ -110,7 +111,8 @@ installs() {
 lab_runs() {
     type_line 'images/lab.sh up' || return
     grep -qx '20 of 20 pings' <<<"$printed" || because "there is no full mesh" || return
-    ! grep -E 'Compiling clusteros-appliance' <<<"$printed" || because "the lab has compiled the machine's crates" || return
+    ! grep -E 'Compiling clusteros-appliance' <<<"$printed" ||
+        because "the lab has compiled the machine's crates" || return
 
     # The output ends with a command to try, which is typed next.
     typed=${printed##*try: }

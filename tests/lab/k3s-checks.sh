@@ -52,10 +52,13 @@ said() {
     for text; do [[ $content != *"$text"* ]] || return 0; done
     return 1
 } 2>/dev/null
-begun() { said 'k3s stand-in is up and running'; }
+has_k3s_started() { said 'k3s stand-in is up and running'; }
 # Succeeds once k3s has started, or node-agent has refused to start it.
-over() { said "$refusal" 'k3s stand-in is up and running'; }
-failed_for_good() { said 'unable to start k3s: it exited with status 78 before it was ready; not trying again: permanent-exit'; }
+has_started_or_refused() { said "$refusal" 'k3s stand-in is up and running'; }
+
+failed_for_good() {
+    said 'unable to start k3s: it exited with status 78 before it was ready; not trying again: permanent-exit'
+}
 
 # `refused FINDING FLAG...` starts a container with these flags. It checks that node-agent refuses to start k3s, with
 # FINDING as the only reason, and that PID 1 does not retry. The error line is stored in $told.
@@ -64,20 +67,23 @@ refused() {
     local finding=$1
     shift
     start "$@" || because "it does not start" || return
-    within "$generous" over
+    within "$generous" has_started_or_refused
     told=$(has_log_line "$refusal") || true
     [ -n "$told" ] || lines
     echo "$told"
-    { [ "$(wc -l <<<"$told")" = 1 ] && [[ $told == *"$refusal$finding: "* ]]; } || because "with $* it says: ${told:-$(lines | tail -n 3)}" || return
+    {
+        [ "$(wc -l <<<"$told")" = 1 ] &&
+            [[ $told == *"$refusal$finding: "* ]]
+    } || because "with $* it says: ${told:-$(lines | tail -n 3)}" || return
     # The wait is short, because a unit that PID 1 restarts would also give up in the end.
     within 20 failed_for_good || because "it is not over for good: $(lines | tail -n 1)"
 }
 
-# `taken FLAG...` checks that k3s starts in a container with these flags.
-taken() {
+# `starts_k3s FLAG...` checks that k3s starts in a container with these flags.
+starts_k3s() {
     start "$@" || because "it does not start" || return
-    within "$generous" over
-    begun || because "with $* it says: $(has_log_line "$refusal" || lines | tail -n 3)" || return
+    within "$generous" has_started_or_refused
+    has_k3s_started || because "with $* it says: $(has_log_line "$refusal" || lines | tail -n 3)" || return
     has_log_line 'K3S: condition'
 }
 
@@ -89,25 +95,28 @@ advised() { [[ $told == *"$1"* ]] || because "it does not say '$1', but $told"; 
 green() {
     local ok_count
     start "${all[@]}" -e STAND_IN_PREFLIGHT=1 -e STAND_IN_LEFT=/ || return
-    within "$generous" over
-    begun || because "k3s does not start: $(lines | tail -n 3)" || return
+    within "$generous" has_started_or_refused
+    has_k3s_started || because "k3s does not start: $(lines | tail -n 3)" || return
 
     has_log_line 'preflight ' || true
     ok_count=$(has_log_line 'preflight .*: ok$' | wc -l) || true
-    [ "$ok_count" = 8 ] || because "not all gates are open: $(has_log_line 'preflight ' | grep -v ': ok$' | head -n 1)" || return
+    [ "$ok_count" = 8 ] ||
+        because "not all gates are open: $(has_log_line 'preflight ' | grep -v ': ok$' | head -n 1)" || return
 
     # A container with a network would have a default route, so one is added.
     in_container ip route add default dev lo || because "there is no default route to be had" || return
-    in_container sh -c 'node-agent k3s --check && systemctl is-active k3s.service' >/tmp/check || because "node-agent k3s --check: $(grep -A1 CANNOT /tmp/check)" || return
+    in_container sh -c 'node-agent k3s --check && systemctl is-active k3s.service' >/tmp/check ||
+        because "node-agent k3s --check: $(grep -A1 CANNOT /tmp/check)" || return
     cat /tmp/check
-    ! grep -E 'CANNOT|to do' /tmp/check || because "not all is green: $(grep -E 'CANNOT|to do' /tmp/check | head -n 1)" || return
+    ! grep -E 'CANNOT|to do' /tmp/check ||
+        because "not all is green: $(grep -E 'CANNOT|to do' /tmp/check | head -n 1)" || return
     [ "$(tail -n 1 /tmp/check)" = active ] || because "k3s is $(tail -n 1 /tmp/check)"
 }
 
 # Checks that pods outlive k3s, that stopping the unit k3s-pods removes all traces of them, and that the stopped node
 # leaves nothing on the host.
 nothing_is_left() {
-    podman container exists node1 || taken "${all[@]}" -e STAND_IN_PREFLIGHT=1 -e STAND_IN_LEFT=/ || return
+    podman container exists node1 || starts_k3s "${all[@]}" -e STAND_IN_PREFLIGHT=1 -e STAND_IN_LEFT=/ || return
     # shellcheck disable=SC2016 # the node's shell expands it
     in_container sh -c 'systemctl stop k3s; ls -d /sys/fs/cgroup/kubepods; systemctl stop k3s-pods; echo ---; ls -d /sys/fs/cgroup/kubepods
         cat /proc/self/mountinfo; ls /run/netns; ip -o link; cat /proc/[0-9]*/comm; true' >/tmp/left || return
@@ -117,10 +126,12 @@ nothing_is_left() {
     sed '/^---/,$d' /tmp/left | grep kubepods || because "pods have ended with k3s" || return
     sed '1,/^---/d' /tmp/left >/tmp/after
     grep ': wg0:' /tmp/after || because "wg0 is gone" || return
-    ! grep -E 'kubepods|/run/k3s|kubelet/pods|cni|flannel|shim' /tmp/after || because "left: $(grep -E 'kubepods|/run/k3s|kubelet/pods|cni|flannel|shim' /tmp/after | head -n 1)" || return
+    ! grep -E 'kubepods|/run/k3s|kubelet/pods|cni|flannel|shim' /tmp/after ||
+        because "left: $(grep -E 'kubepods|/run/k3s|kubelet/pods|cni|flannel|shim' /tmp/after | head -n 1)" || return
 
     podman stop node1 || return
-    [ "$(podman inspect --format '{{.State.ExitCode}}' node1)" = 0 ] || because "it ended with $(podman inspect --format '{{.State.ExitCode}}' node1)" || return
+    [ "$(podman inspect --format '{{.State.ExitCode}}' node1)" = 0 ] ||
+        because "it ended with $(podman inspect --format '{{.State.ExitCode}}' node1)" || return
     has_log_line 'everything is down after' || because "its last line is $(lines | tail -n 1)" || return
     ! pgrep 'gossipd|k3s|containerd-shim|logd|node-agent' || because "processes are left" || return
     ! find /sys/fs/cgroup -path '*libpod*' -name 'k3s*' | grep . || because "cgroups are left" || return
@@ -135,7 +146,7 @@ kmsg() {
     sysctl -w kernel.dmesg_restrict=1
     refused kmsg "${mesh[@]}" "${cgroups[@]}" --device /dev/kmsg || return
     advised '--device /dev/kmsg --cap-add SYSLOG' || return
-    taken "${mesh[@]}" "${cgroups[@]}" --device /dev/kmsg --cap-add SYSLOG
+    starts_k3s "${mesh[@]}" "${cgroups[@]}" --device /dev/kmsg --cap-add SYSLOG
 }
 
 kernel_sysctls() {
@@ -151,7 +162,7 @@ kernel_sysctls() {
 controllers() {
     refused controllers --cgroupns=private "${mesh[@]}" "${log[@]}" || return
     advised '--cap-add SYS_ADMIN and --cgroupns=private' || return
-    taken "${mesh[@]}" "${log[@]}" --cap-add SYS_ADMIN --cgroupns=private
+    starts_k3s "${mesh[@]}" "${log[@]}" --cap-add SYS_ADMIN --cgroupns=private
 }
 
 cgroup_namespace() {
@@ -175,15 +186,16 @@ evacuated() {
 data_dir() {
     refused data-dir "${all[@]}" --tmpfs /var/lib/rancher:noexec || return
     advised 'start the container with a volume each at /var/lib/rancher/k3s, /var/lib/kubelet, /var/lib/cni and /var/log' || return
-    taken "${all[@]}" -v node1-k3s:/var/lib/rancher/k3s -v node1-kubelet:/var/lib/kubelet -v node1-cni:/var/lib/cni -v node1-log:/var/log
+    starts_k3s "${all[@]}" -v node1-k3s:/var/lib/rancher/k3s -v node1-kubelet:/var/lib/kubelet -v node1-cni:/var/lib/cni -v node1-log:/var/log
 }
 
 # The unit `identity` rejects a node name that is invalid in Kubernetes, before k3s starts.
 node_name() {
     start "${all[@]}" -e NODE_NAME=node_1 || return
-    within "$generous" said 'unable to use the environment: NODE_NAME: "node_1" is not a node name: 1 to 63 letters, digits, ' || because "it says: $(lines | tail -n 3)" || return
-    ! begun || because "k3s was started" || return
-    taken "${all[@]}" -e NODE_NAME=node-1
+    within "$generous" said 'unable to use the environment: NODE_NAME: "node_1" is not a node name: 1 to 63 letters, digits, ' ||
+        because "it says: $(lines | tail -n 3)" || return
+    ! has_k3s_started || because "k3s was started" || return
+    starts_k3s "${all[@]}" -e NODE_NAME=node-1
 }
 
 node_password() {
@@ -194,7 +206,7 @@ node_password() {
     rm -f "$agent_dir/../node/password"
     refused node-password "${all[@]}" &&
         advised 'k3s kubectl delete node node1; then start again with NODE_K3S_IGNORE=node-password' &&
-        taken "${all[@]}" -e NODE_K3S_IGNORE=node-password || ended=$?
+        starts_k3s "${all[@]}" -e NODE_K3S_IGNORE=node-password || ended=$?
     rm -r "$agent_dir"
     return "$ended"
 }
@@ -208,7 +220,7 @@ wg0() {
     advised 'unable to start k3s: wg0: there is no wg0; ' || return
     advised "look at 'initctl logs wg0'" || return
     advised '--cap-add NET_ADMIN' || return
-    taken "${cgroups[@]}" "${log[@]}" --cap-add NET_ADMIN
+    starts_k3s "${cgroups[@]}" "${log[@]}" --cap-add NET_ADMIN
 }
 
 # The next two checks do not try their remedy: `green` already runs with the recommended flags.

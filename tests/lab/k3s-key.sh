@@ -54,7 +54,9 @@ is_skipped() { [[ $(in_container initctl status k3s) == *skipped* ]]; }
 answers() { [[ $(in_container wget -q -O - http://127.0.0.1:6443/version) == *"$1"* ]]; }
 # `runs VERSION` waits until that k3s answers, and the node is healthy.
 runs() {
-    within "$generous" slowly answers "$1" && within "$generous" is_healthy && return
+    within "$generous" slowly answers "$1" &&
+        within "$generous" is_healthy &&
+        return
     because "$(in_container sh -c 'initctl status; node-agent status'; docker logs --tail 20 node 2>&1)"
 }
 

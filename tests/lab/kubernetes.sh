@@ -77,7 +77,9 @@ adapt_compose() {
         export CLUSTEROS_PRIVILEGED=false
         capabilities+=', SYS_ADMIN, SYS_PTRACE'
         # The OOM scores are restricted only on a host without CAP_SYS_RESOURCE, and for a k3s before 1.32.
-        has_sys_resource || ((${minor%%.*} >= 32)) || restrict_oom_scores "$files/data" || return
+        if ! has_sys_resource && ((${minor%%.*} < 32)); then
+            restrict_oom_scores "$files/data" || return
+        fi
     fi
 
     sed -i -e "s|^  cap_add: .*|  cap_add: [$capabilities]\\n  entrypoint: [/test/k3s-entrypoint]|" \
@@ -105,7 +107,9 @@ deploy() {
     service=$(kube get service web -o 'jsonpath={.spec.clusterIP}')
 }
 
-is_answered() { [ "$(kube exec deployment/client -- timeout 5 wget -q -O - "http://$service/")" = 'hello from node5' ]; }
+is_answered() {
+    [ "$(kube exec deployment/client -- timeout 5 wget -q -O - "http://$service/")" = 'hello from node5' ]
+}
 
 answers() {
     within "$generous" slowly is_answered && return
@@ -150,7 +154,7 @@ then_kubernetes() {
 
 first_answer() { deploy && answers; }
 
-# The engine's network is the host of its containers.
+# With `--network host`, kubectl runs in the engine's network namespace, which stands for the lab's host.
 kubeconfig_works() {
     lab kubeconfig >"$scratch/kubeconfig" || return
     docker run --rm --network host --volume "$scratch/kubeconfig:/kubeconfig:ro" --env KUBECONFIG=/kubeconfig \

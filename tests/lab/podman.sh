@@ -48,7 +48,8 @@ podman run --detach --name node "${limits[@]}" --systemd=false --pids-limit=-1 -
 within "$generous" healthy || fail "the node is not healthy"
 before=$(id)
 podman stop node || fail "unable to stop it"
-[ "$(podman inspect --format '{{.State.ExitCode}}' node)" = 0 ] || fail "it ended with $(podman inspect --format '{{.State.ExitCode}}' node)"
+[ "$(podman inspect --format '{{.State.ExitCode}}' node)" = 0 ] ||
+    fail "it ended with $(podman inspect --format '{{.State.ExitCode}}' node)"
 podman start node || fail "unable to start it again"
 within "$generous" healthy || fail "it does not come back"
 [ "$(id)" = "$before" ] || fail "it was $before, and is $(id)"

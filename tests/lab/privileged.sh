@@ -48,7 +48,8 @@ trap 'cd /; umount "$work"; rmdir "$work"; rm -rf "$checks"' EXIT
 
 bin=${LAB_BIN:-}
 if [ -z "$bin" ]; then
-    (cd "$repo" && cargo build --locked --release --bins) || fail "unable to build: cargo failed; its messages are above"
+    (cd "$repo" && cargo build --locked --release --bins) ||
+        fail "unable to build: cargo failed; its messages are above"
     bin=${CARGO_TARGET_DIR:-$repo/target}/$(rustc -vV | sed -n 's/^host: //p')/release
 fi
 export LAB_BIN=$bin
@@ -104,7 +105,10 @@ while read -r module; do
     # modules.dep lists a module before its dependencies, so the line is reversed to get the load order.
     for file in $(tac -s ' ' <<<"${line/:/} " | tr '\n' ' '); do
         name=$(basename "$file")
-        [ -e "$work/first/modules/$name" ] || { cp "$from/$file" "$work/first/modules/" && echo "$name" >>"$work/first/modules/order"; }
+        [ -e "$work/first/modules/$name" ] || {
+            cp "$from/$file" "$work/first/modules/" &&
+                echo "$name" >>"$work/first/modules/order"
+        }
     done
 done <<<$'virtio_pci\nvirtio_blk\nvirtio_rng\ncrc32c_generic\next4'
 cat >"$work/first/init" <<'SH'

@@ -47,10 +47,17 @@ log_of() { echo "$LAB_STATE/node$1/log/$2.log"; }
 identity() { jq -er .node_id "$LAB_STATE/node$1/lib/identity.json"; }
 mesh() { lab exec "$1" ip -4 -o address show dev wg0 2>/dev/null | sed -n 's/.*inet \([0-9.]*\).*/\1/p'; }
 # `unit K UNIT FIELD` prints a field of UNIT from node K's status.json, or "null" if the unit has no such field.
-unit() { jq -r --arg unit "$2" --arg field "$3" '.units[] | select(.name == $unit) | .[$field]' "/proc/$(pid1 "$1")/root/run/cluster-os/status.json" 2>/dev/null; }
+unit() {
+    jq -r --arg unit "$2" --arg field "$3" '.units[] | select(.name == $unit) | .[$field]' "/proc/$(pid1 "$1")/root/run/cluster-os/status.json" 2>/dev/null
+}
+
 unit_is() { [ "$(unit "$1" "$2" state)" = "$3" ]; }
 unit_settled() { case $(unit "$1" "$2" state) in up | done) ;; *) false ;; esac; }
-peers() { jq -r '[.peers[] | select(.verified)] | length' "/proc/$(pid1 "$1")/root/run/cluster-os/peers.json" 2>/dev/null; }
+
+peers() {
+    jq -r '[.peers[] | select(.verified)] | length' "/proc/$(pid1 "$1")/root/run/cluster-os/peers.json" 2>/dev/null
+}
+
 peers_are() { [ "$(peers "$1")" = "$2" ]; }
 file_has() { grep -Eqs -- "$2" "$1"; }
 sum() { sha256sum <"$1"; }
@@ -76,7 +83,8 @@ first_up() {
     mesh_pings || return
     local k
     for k in "${nodes[@]}"; do
-        [ "$(lab exec "$k" cat /proc/1/comm)" = clusteros-init ] || because "PID 1 of node$k is $(lab exec "$k" cat /proc/1/comm)" || return
+        [ "$(lab exec "$k" cat /proc/1/comm)" = clusteros-init ] ||
+            because "PID 1 of node$k is $(lab exec "$k" cat /proc/1/comm)" || return
     done
 }
 
@@ -108,7 +116,8 @@ idle() {
     local pid before after
     pid=$(pid1 3)
     # node-agent reports its tunnels some time after they work, and each report wakes PID 1.
-    within "$generous" file_has "/proc/$pid/root/run/cluster-os/status.json" '4 peers, 4 connected' && within "$generous" rests "$pid" ||
+    within "$generous" file_has "/proc/$pid/root/run/cluster-os/status.json" '4 peers, 4 connected' &&
+        within "$generous" rests "$pid" ||
         because "node3 does not come to rest: $(lab exec 3 initctl status)" || return
     before=$(switches "$pid")
     sleep 20 # the length of the measurement
@@ -121,7 +130,9 @@ is_newer() { [ "$(stat -c %Y%Z%i "$1" 2>/dev/null)" != "$2" ]; }
 # Checks that `systemctl` and `journalctl` work on a node.
 habits() {
     local said
-    said=$(lab exec 2 systemctl is-active node-agent.service) && [ "$said" = active ] || because "node-agent is ${said:-silent}" || return
+    said=$(lab exec 2 systemctl is-active node-agent.service) &&
+        [ "$said" = active ] ||
+        because "node-agent is ${said:-silent}" || return
     lab exec 2 systemctl status gossip wg0.service | grep 'Active: active (' || because "no status" || return
     lab exec 2 journalctl -u node-agent.service --since -1h -n 5 | grep . || because "no lines of node-agent" || return
     ! lab exec 2 systemctl disable gossip || because "it disables" || return
@@ -162,7 +173,8 @@ killed() {
         fi
         lab exec "$k" kill -KILL "$old" || return
         # The wait is short, so that none of PID 1's timers wakes it first.
-        within 30 is_back "$k" "$1" "$old" || because "$1 on node$k is $(unit "$k" "$1" state), pid $(unit "$k" "$1" pid) (was $old)" || return
+        within 30 is_back "$k" "$1" "$old" ||
+            because "$1 on node$k is $(unit "$k" "$1" state), pid $(unit "$k" "$1" pid) (was $old)" || return
     done
     mesh_pings
 }
@@ -180,8 +192,10 @@ stop_start() {
     lab stop 3 || return
     # These waits end before gossip's next push/pull, and before the agent's next poll.
     within 10 sees 1 node3 left || because "node1 sees of node3: $(serf_of 1 members -name=node3)" || return
-    within 10 new_says "$(log_of 1 gossip)" "$at" 'EventMemberLeave: node3' || because "node1's log lacks the leave" || return
-    [ "$(since "$(log_of 1 gossip)" "$at" | grep -c 'EventMemberLeave: node3')" = 1 ] || because "node3 left more than once" || return
+    within 10 new_says "$(log_of 1 gossip)" "$at" 'EventMemberLeave: node3' ||
+        because "node1's log lacks the leave" || return
+    [ "$(since "$(log_of 1 gossip)" "$at" | grep -c 'EventMemberLeave: node3')" = 1 ] ||
+        because "node3 left more than once" || return
     within 10 peers_are 1 3 || because "node1 has $(peers 1) peers while node3 is gone" || return
     [ "$(cat "$LAB_STATE/node3/exit")" = 0 ] || because "PID 1 ended with $(cat "$LAB_STATE/node3/exit")" || return
 
@@ -194,7 +208,7 @@ stop_start() {
 crash() {
     kill -KILL "$(pid1 5)" || return
     within "$generous" sees 1 node5 failed || because "node1 sees of node5: $(serf_of 1 members -name=node5)" || return
-    still_four_of 1 || return
+    has_four_peers 1 || return
     ! lab status 2>"$checks/said" || because "a lab with a node that died is well" || return
     grep -q 'node5 has died' "$checks/said" || because "status says: $(tail -n 1 "$checks/said")" || return
     lab start 5 || return
@@ -206,9 +220,11 @@ old_news() {
     lab exec "$node" node-agent status --check || because "it is not healthy to begin with" || return
     lab exec "$node" initctl stop gossip --wait || return
     # These waits, and those of `hung`, end before the agent's next poll, and before its report is stale.
-    within 20 unhealthy "$node" 'gossip has not answered' || because "without gossip: $(lab exec "$node" node-agent status --check 2>&1)" || return
+    within 20 unhealthy "$node" 'gossip has not answered' ||
+        because "without gossip: $(lab exec "$node" node-agent status --check 2>&1)" || return
     lab exec "$node" initctl start gossip --wait || return
-    within 30 lab exec "$node" node-agent status --check || because "with gossip again: $(lab exec "$node" node-agent status --check 2>&1)" || return
+    within 30 lab exec "$node" node-agent status --check ||
+        because "with gossip again: $(lab exec "$node" node-agent status --check 2>&1)" || return
     hung "$node" gossip 'gossip does not answer' || return
     [ "$(unit "$node" wg0 pid)" = null ] || hung "$node" wg0 'wg0 does not answer'
 }
@@ -220,10 +236,16 @@ hung() {
     lab exec "$1" kill -STOP "$pid" || return
     within 20 unhealthy "$1" "$3" || because "with a hung $2: $(lab exec "$1" node-agent status --check 2>&1)" || return
     lab exec "$1" kill -CONT "$pid" || return
-    within 30 lab exec "$1" node-agent status --check || because "with $2 again: $(lab exec "$1" node-agent status --check 2>&1)"
+    within 30 lab exec "$1" node-agent status --check ||
+        because "with $2 again: $(lab exec "$1" node-agent status --check 2>&1)"
 }
-unhealthy() { ! lab exec "$1" node-agent status --check 2>"$checks/said" && grep -q "$2" "$checks/said"; }
-still_four_of() { peers_are "$1" 4 || because "node$1 has $(peers "$1") peers"; }
+
+unhealthy() {
+    ! lab exec "$1" node-agent status --check 2>"$checks/said" &&
+        grep -q "$2" "$checks/said"
+}
+
+has_four_peers() { peers_are "$1" 4 || because "node$1 has $(peers "$1") peers"; }
 
 zombies() { lab exec "$1" sh -c 'grep -l "^State:.Z" /proc/[0-9]*/status 2>/dev/null | wc -l'; }
 no_zombies() { [ "$(zombies "$1")" = 0 ]; }
@@ -257,13 +279,15 @@ stranger() {
 
     lab start 6 || return
     for k in "${nodes[@]}"; do
-        within "$generous" new_says "$(log_of "$k" gossip)" "${at[$k]}" 'no key here opens it from=' || because "node$k's gossip log says nothing of a message that no key opens" || return
+        within "$generous" new_says "$(log_of "$k" gossip)" "${at[$k]}" 'no key here opens it from=' ||
+            because "node$k's gossip log says nothing of a message that no key opens" || return
         since "$(log_of "$k" gossip)" "${at[$k]}" | grep -Em 1 'no key here opens it' || true
     done
-    within "$generous" file_has "$(log_of 6 gossip)" 'no key here opens it|Failed to join' || because "the stranger's gossip log does not say why it is alone" || return
+    within "$generous" file_has "$(log_of 6 gossip)" 'no key here opens it|Failed to join' ||
+        because "the stranger's gossip log does not say why it is alone" || return
     grep -Em 3 'no key here opens it|Failed to join' "$(log_of 6 gossip)" || true
 
-    still_four || return
+    all_have_four_peers || return
     case $(peers 6) in '' | 0) ;; *) because "the stranger has $(peers 6) peers" || return ;; esac
     lab stop 6
 }
@@ -291,9 +315,9 @@ impostor_node() {
     lab start 7
 }
 
-still_four() {
+all_have_four_peers() {
     local k
-    for k in "${nodes[@]}"; do still_four_of "$k" || return; done
+    for k in "${nodes[@]}"; do has_four_peers "$k" || return; done
 }
 
 impostor_other_name() {
@@ -302,10 +326,11 @@ impostor_other_name() {
     for k in "${nodes[@]}"; do at[$k]=$(size "$(log_of "$k" node-agent)"); done
     impostor_node intruder || return
     for k in "${nodes[@]}"; do
-        within "$generous" new_says "$(log_of "$k" node-agent)" "${at[$k]}" 'node-agent: (warning|error): .*intruder' || because "node$k's node-agent says nothing of the intruder" || return
+        within "$generous" new_says "$(log_of "$k" node-agent)" "${at[$k]}" 'node-agent: (warning|error): .*intruder' ||
+            because "node$k's node-agent says nothing of the intruder" || return
         since "$(log_of "$k" node-agent)" "${at[$k]}" | grep -m 1 intruder || true
     done
-    still_four || return
+    all_have_four_peers || return
     lab stop 7 || return
     mesh_pings
 }
@@ -316,17 +341,22 @@ impostor_same_name() {
     for k in "${nodes[@]}"; do at[$k]=$(size "$(console "$k")"); done
     impostor_node node2 || return
     for k in "${nodes[@]}"; do
-        within "$generous" new_says "$(console "$k")" "${at[$k]}" 'Node name conflicts with another|Name conflict for .node2' || because "node$k's log says nothing of two nodes named node2" || return
+        within "$generous" new_says "$(console "$k")" "${at[$k]}" 'Node name conflicts with another|Name conflict for .node2' ||
+            because "node$k's log says nothing of two nodes named node2" || return
         since "$(console "$k")" "${at[$k]}" | grep -Em 1 '[Cc]onflict' || true
     done
-    within "$generous" file_has "$(console 7)" 'minority in name conflict' || because "the impostor was not voted down" || return
-    still_four || return
+    within "$generous" file_has "$(console 7)" 'minority in name conflict' ||
+        because "the impostor was not voted down" || return
+    all_have_four_peers || return
     lab stop 7 || return
     mesh_pings
 }
 
 # `error_line K PATTERN` waits until node K's console has an error or warning that matches PATTERN.
-error_line() { within "$generous" file_has "$(console "$1")" "(error|warning): unable to .*$2" || because "node$1's log has no line 'unable to ... $2'"; }
+error_line() {
+    within "$generous" file_has "$(console "$1")" "(error|warning): unable to .*$2" ||
+        because "node$1's log has no line 'unable to ... $2'"
+}
 
 damaged_identity() {
     local file=$LAB_STATE/node4/lib/identity.json before
@@ -375,7 +405,9 @@ TOML
     cat "$(console 4)"
     ended=$(cat "$LAB_STATE/node4/exit")
 
-    for line in 2 5 8 11; do file_has "$(console 4)" "units.toml:$line:" || because "the mistake in line $line is not named" || return; done
+    for line in 2 5 8 11; do
+        file_has "$(console 4)" "units.toml:$line:" || because "the mistake in line $line is not named" || return
+    done
     [ "$ended" = 78 ] || because "PID 1 ended with $ended, not 78" || return
     [ "$(sum "$file")" = "$before" ] || because "units.toml was overwritten" || return
     if lab exec 4 true 2>/dev/null; then
@@ -447,7 +479,9 @@ belongings() {
         pid=$(pid1 "$(basename "${dir%/}" | tr -dc 0-9)") || continue
         parent=$(awk '/^PPid/ { print $2 }' "/proc/$pid/status")
         for namespace in "/proc/$pid/ns"/{pid,mnt,uts,ipc}; do
-            exec {fd}<"$namespace" && held+=("$fd") && readlink "$namespace"
+            exec {fd}<"$namespace" &&
+                held+=("$fd") &&
+                readlink "$namespace"
         done
         # The network namespace is not held open, because `lab down` waits for its end. A veth vanishes with it, and so
         # shows that it has ended.
@@ -478,13 +512,15 @@ down_leaves_nothing() {
     lab down && vanish remaining_namespaces || status=1
     for fd in "${held[@]}"; do exec {fd}<&-; done
 
-    [ "$(grep -c process: "$checks/before")" -ge $((2 * ${#nodes[@]})) ] || because "the lab's processes are not all to be found" || return
+    [ "$(grep -c process: "$checks/before")" -ge $((2 * ${#nodes[@]})) ] ||
+        because "the lab's processes are not all to be found" || return
     [ "$status" = 0 ] || return
     vanish remaining_links_and_mounts
 }
 
 down_up() {
-    [ "$(for k in "${nodes[@]}"; do identity "$k"; done)" = "$ids" ] || because "identities changed while the lab was down" || return
+    [ "$(for k in "${nodes[@]}"; do identity "$k"; done)" = "$ids" ] ||
+        because "identities changed while the lab was down" || return
     mesh_pings || return
     [ "$(for k in "${nodes[@]}"; do identity "$k"; done)" = "$ids" ] || because "node ids changed" || return
     [ "$(for k in "${nodes[@]}"; do mesh "$k"; done)" = "$addresses" ] || because "addresses changed: $addresses"
@@ -521,7 +557,8 @@ other_state() {
     [ -e "/sys/class/net/${LAB_BRIDGE}n1" ] || because "the link of this lab's node1 is gone" || return
     [ ! -e /sys/class/net/closother ] || because "the other bridge is left" || return
     ! LAB_NET=198.18.88.0/24 lab up "${#nodes[@]}" 2>"$checks/said" || because "it is up in two networks" || return
-    grep -q 'and would not be reached' "$checks/said" || because "up in another network says: $(tail -n 1 "$checks/said")"
+    grep -q 'and would not be reached' "$checks/said" ||
+        because "up in another network says: $(tail -n 1 "$checks/said")"
 }
 
 # Enables the example gossip-serf.toml on node2, and checks that Serf's agent forms a mesh with gossipd on the other
@@ -534,12 +571,14 @@ real_serf() {
     [ -e "$directory/gossip-serf.toml.example" ] || because "node2 has no example" || return
     cp "$directory/gossip-serf.toml.example" "$directory/gossip-serf.toml"
     LAB_WITH=serf mesh_pings || return
-    [ "$(program 1) $(program 2) $(program 3)" = 'gossipd serf gossipd' ] || because "gossip is $(program 1), $(program 2) and $(program 3)" || return
+    [ "$(program 1) $(program 2) $(program 3)" = 'gossipd serf gossipd' ] ||
+        because "gossip is $(program 1), $(program 2) and $(program 3)" || return
 
     rm "$directory/gossip-serf.toml"
     serf_pid=$(unit 2 gossip pid)
     lab exec 2 initctl reload || return
-    within 30 is_back 2 gossip "$serf_pid" || because "gossip is $(unit 2 gossip state) after it is gossipd again" || return
+    within 30 is_back 2 gossip "$serf_pid" ||
+        because "gossip is $(unit 2 gossip state) after it is gossipd again" || return
     [ "$(program 2)" = gossipd ] || because "gossip of node2 is still $(program 2)" || return
     within "$generous" sees_all 2 3 || because "node2 sees $(serf_of 2 members)" || return
     mesh_pings
@@ -575,9 +614,15 @@ stamp() { cut -d ' ' -f 1 | date -f - +%s%3N; }
 # preflight check.
 old_cgroups=cgroup-v2
 
-shared_values() { (cd /proc/sys && cat vm/overcommit_memory vm/panic_on_oom kernel/panic{,_on_oops} kernel/keys/root_max* fs/inotify/max_user_*); }
+shared_values() {
+    (cd /proc/sys && cat vm/overcommit_memory vm/panic_on_oom kernel/panic{,_on_oops} kernel/keys/root_max* fs/inotify/max_user_*)
+}
+
 # `ready_are STATE N` succeeds if the lab in the directory STATE reports all its N nodes as Ready in Kubernetes.
-ready_are() { LAB_STATE=$1 lab status >"$checks/k3s.said" 2>&1 && grep -q "^$2 of $2 nodes Ready in Kubernetes\$" "$checks/k3s.said"; }
+ready_are() {
+    LAB_STATE=$1 lab status >"$checks/k3s.said" 2>&1 &&
+        grep -q "^$2 of $2 nodes Ready in Kubernetes\$" "$checks/k3s.said"
+}
 
 # `killed_k3s STATE K` kills k3s on node K of the lab in STATE. It checks that k3s restarts, and that its old containerd
 # is gone.
@@ -585,7 +630,8 @@ killed_k3s() {
     local LAB_STATE=$1 pid containerd
     pid=$(unit "$2" k3s pid)
     # pidof may also find k3s under the name containerd, so its pid is filtered out.
-    containerd=$(lab exec "$2" pidof containerd | tr ' ' '\n' | grep -vx "$pid") || because "k3s on node$2 has no containerd" || return
+    containerd=$(lab exec "$2" pidof containerd | tr ' ' '\n' | grep -vx "$pid") ||
+        because "k3s on node$2 has no containerd" || return
     lab exec "$2" kill -9 "$pid"
     within "$generous" is_back "$2" k3s "$pid" || because "k3s on node$2 is not back: $(unit "$2" k3s state)" || return
     lab exec "$2" test ! -d "/proc/$containerd" || because "the containerd of a killed k3s still runs on node$2"
@@ -606,7 +652,11 @@ kubernetes() {
 
     said=$(LAB_WAIT="" LAB_STATE=$state lab up 3 --k3s "$checks/fake-k3s" 2>&1) || ended=1
     echo "$said"
-    [ "$ended" = 0 ] || { LAB_STATE=$state lab down --purge; because "not every node is Ready: $(tail -n 1 <<<"$said")"; return; }
+    if [ "$ended" != 0 ]; then
+        LAB_STATE=$state lab down --purge
+        because "not every node is Ready: $(tail -n 1 <<<"$said")"
+        return
+    fi
     grep -q '^3 of 3 nodes Ready in Kubernetes$' <<<"$said" || ended=1
 
     killed_k3s "$state" 3 || { LAB_STATE=$state lab down --purge; return 1; }
@@ -617,7 +667,8 @@ kubernetes() {
     [ "$ended" = 0 ] || because "node2 is not back: $(cat "$checks/k3s.said")" || return
 
     [ "$(shared_values)" = "$before" ] || because "values of the kernel are not as before" || return
-    [ -z "$(find /sys/fs/cgroup -name "${LAB_BRIDGE}n*")" ] || because "cgroups are left: $(find /sys/fs/cgroup -name "${LAB_BRIDGE}n*" | head -n 3)"
+    [ -z "$(find /sys/fs/cgroup -name "${LAB_BRIDGE}n*")" ] ||
+        because "cgroups are left: $(find /sys/fs/cgroup -name "${LAB_BRIDGE}n*" | head -n 3)"
 }
 
 # Checks that `lab up` stops waiting and shows the reason when the k3s server fails permanently. The agents would wait
@@ -634,7 +685,9 @@ kubernetes_refused() {
     echo "$said"
 
     [ "$ended" = 1 ] || because "the lab is up with a k3s that was refused" || return
-    grep -q 'k3s on node1 is failed' <<<"$said" && grep -q 'did you mean disable?' <<<"$said" || because "the reason is not shown" || return
+    grep -q 'k3s on node1 is failed' <<<"$said" &&
+        grep -q 'did you mean disable?' <<<"$said" ||
+        because "the reason is not shown" || return
     [ $((SECONDS - began)) -lt 100 ] || because "it waited for $((SECONDS - began)) s"
 }
 
@@ -650,7 +703,7 @@ expect() {
     done
 
     LAB_STATE=$state lab up 3 --k3s "$checks/fake-k3s" || ended=1
-    within "$generous" told_how "$state" || ended=1
+    within "$generous" all_init_or_join "$state" || ended=1
     founder_config=$(grep -lx 'cluster-init: true' "$state"/node*/rancher/etc/k3s/config.yaml)
     # The path of the founder's config.yaml is $state/nodeK/..., from which this takes K.
     k=${founder_config#"$state/node"}
@@ -660,12 +713,17 @@ expect() {
     LAB_STATE=$state lab down
 
     [ "$ended" = 0 ] || because "not every server has begun or joined" || return
-    [ "$(wc -l <<<"$founder_config")" = 1 ] && [ -n "$founder_config" ] || because "the cluster was begun by: ${founder_config:-no server}" || return
+    [ "$(wc -l <<<"$founder_config")" = 1 ] &&
+        [ -n "$founder_config" ] ||
+        because "the cluster was begun by: ${founder_config:-no server}" || return
     [ "$(cat "$state"/node*/rancher/etc/k3s/config.yaml | grep -cx "server: \"https://$(<"$checks/first"):6443\"")" = 2 ] ||
         because "the others join: $(grep -h ^server: "$state"/node*/rancher/etc/k3s/config.yaml | tr '\n' ' ')"
 }
-# `told_how STATE` succeeds once the k3s config.yaml of all three nodes in STATE has either `cluster-init` or `server`.
-told_how() { [ "$(grep -lE '^(cluster-init|server):' "$1"/node[123]/rancher/etc/k3s/config.yaml 2>/dev/null | wc -l)" = 3 ]; }
+# `all_init_or_join STATE` succeeds once the k3s config.yaml of all three nodes in STATE has either `cluster-init` or
+# `server`.
+all_init_or_join() {
+    [ "$(grep -lE '^(cluster-init|server):' "$1"/node[123]/rancher/etc/k3s/config.yaml 2>/dev/null | wc -l)" = 3 ]
+}
 
 alone() {
     lab down || return
