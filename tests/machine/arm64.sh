@@ -34,7 +34,8 @@ for_arm64() { APPLIANCE_ARCH=arm64 APPLIANCE_KERNEL=$kernel LAB_BIN=$arm64_progr
 disks() { for_arm64 first && build pc 0; }
 mesh() {
     appliance 2 || because "the nodes do not find each other" || return
-    [ "$(inside uname -m) $(appliance exec 2 uname -m)" = 'aarch64 x86_64' ] || because "they have other processors" || return
+    [ "$(inside uname -m) $(appliance exec 2 uname -m)" = 'aarch64 x86_64' ] ||
+        because "they have other processors" || return
     inside node-agent info >"$run/before"
 }
 
@@ -80,7 +81,8 @@ both() {
     said=$(inside node-agent upgrade --all /var/1 /var/2) || true
     [[ $said == *"node2: it runs $good_pc, and is healthy"*"node1: $good is installed"* ]] ||
         because "the command does not upgrade both: $said" || return
-    within "$generous" status_has "system     $good"$'\n' || because "node1 does not keep its image: $(inside node-agent status)" || return
+    within "$generous" status_has "system     $good"$'\n' ||
+        because "node1 does not keep its image: $(inside node-agent status)" || return
     same_node
 }
 

@@ -29,7 +29,10 @@ has_no_snapshot() { ! inside sh -c 'dmsetup table; losetup -a' | grep -e snapsho
 
 # `boots` powers the machine on. Its router serves the backups, and the host's sqlite3.
 boots() {
-    [ -e "$run/disks/node1.second" ] || { mkdir -p "$run/disks" && mke2fs -q -t ext4 -L postgres "$run/disks/node1.second" 400M; } || return
+    [ -e "$run/disks/node1.second" ] || {
+        mkdir -p "$run/disks" &&
+            mke2fs -q -t ext4 -L postgres "$run/disks/node1.second" 400M
+    } || return
     APPLIANCE_CONFIG=$settings power_on || return
     within "$generous" has_started 1 || return
     as_router restic-rest-server --no-auth --path "$run/server" >>"$run/server.log" 2>&1 &
@@ -40,13 +43,15 @@ boots() {
     within "$generous" inside node-agent status --check
 }
 # Stops the servers of `boots`, and cuts the power.
-cuts() { kill "${servers[@]}" && power_off; }
+cut_power() { kill "${servers[@]}" && power_off; }
 
 as_nobody() { setpriv --reuid=65534 --regid=65534 --clear-groups "$@"; }
 # `on_postgres DIR COMMAND...` runs COMMAND while the host's PostgreSQL serves the data in DIR.
 on_postgres() (
     export PATH=$postgresql/bin:$PATH PGHOST=$1 PGUSER=postgres
-    cd "$1" && rm -f postmaster.pid && as_nobody pg_ctl start -s -D "$1" -o "-k $1" -l "$1/log" || exit
+    cd "$1" &&
+        rm -f postmaster.pid &&
+        as_nobody pg_ctl start -s -D "$1" -o "-k $1" -l "$1/log" || exit
     trap 'as_nobody pg_ctl stop -s -D "$PGHOST"' EXIT
     "${@:2}"
 )
@@ -98,7 +103,7 @@ END
     tar -C "$run/parts" -cf "$run/files/parts.tar" --transform 's,^sqlite,data/sqlite,' sqlite "${volume#/}" "${postgres_volume#/}" \
         var/lib/postgresql
 }
-writes() {
+start_writers() {
     inside sh -c "setsid sh /data/sqlite/write $volume/db >/run/writer 2>&1 &
         setsid sh /var/lib/postgresql/write >/run/postgres 2>&1 &" || return
     within "$generous" inside grep -q progress: /run/postgres || because "$(inside tail /run/postgres)"
@@ -110,14 +115,17 @@ begins_by_itself() {
     is_mapped || return
     inside node-agent info >"$run/before" || return
     inside sh -c 'wget -qO- http://10.99.0.254:8001/parts.tar | tar -xC /' || return
-    writes || return
+    start_writers || return
     # The waits of 900 s end before a failed backup or restore is tried again.
     within 900 state .checked || because "$(inside node-agent backup status)" || return
     has "$(inside initctl logs node-backup)" 'made the repository' || return
     inside node-agent status --check
 }
 # Succeeds if /var and PostgreSQL's volume are both mounted through the device mapper.
-is_mapped() { inside grep ' /var .* /dev/dm-0 ' /proc/self/mountinfo && inside grep " $postgres_volume .* /dev/dm-1 " /proc/self/mountinfo; }
+is_mapped() {
+    inside grep ' /var .* /dev/dm-0 ' /proc/self/mountinfo &&
+        inside grep " $postgres_volume .* /dev/dm-1 " /proc/self/mountinfo
+}
 
 # The mapping must not outlast the mount, or the owner could not check or unplug the disk.
 releases_the_further_disk() {
@@ -191,13 +199,13 @@ overflows() {
 
 survives_a_power_cut() {
     inside sh -c 'node-agent backup now >/run/said 2>&1 & until dmsetup table clusteros-data | grep -q origin; do sleep 0.2; done' || return
-    cuts || return
+    cut_power || return
     has_whole_data "$run/disks/node1.img" || return
     boots || return
     same_node || return
     is_mapped || return
     status_has 'it was interrupted' || because "the status does not say so" || return
-    writes || return
+    start_writers || return
     saves_a_running_database || return
     ! status_has 'backup'
 }
@@ -231,7 +239,7 @@ restores_the_machine() {
     inside node-agent backup now || return
     sums=$(inside sh -c "md5sum $files") || return
     key=$(<"$run/disks/cluster.key") || return
-    cuts || return
+    cut_power || return
     rm -r "$run/disks" || return
 
     boots || return
@@ -241,8 +249,10 @@ restores_the_machine() {
     within "$generous" inside true || return
     has "$(inside applianced config read node.yaml)" "$key" || return
     inside timeout 300 sh -c 'until node-agent backup status | grep "running .*restoring"; do sleep 0.1; done' || return
-    cuts || return
-    boots && within 900 is_restored || because "$(inside node-agent backup status)" || return
+    cut_power || return
+    boots &&
+        within 900 is_restored ||
+        because "$(inside node-agent backup status)" || return
     [ "$(inside sh -c "md5sum $files")" = "$sums" ] || return
     inside applianced config read manifests/app.yaml || return
     is_mapped || return
@@ -258,7 +268,7 @@ check parts prepare
 for round in $(seq "${ROUNDS:-10}"); do
     [ "$failed" != 0 ] || check "saves-a-running-database-$round" saves_a_running_database
     # Keeps the number of rows after the first round.
-    : "${first_rows:=${last_rows:-}}"
+    [ -n "${first_rows:-}" ] || first_rows=${last_rows:-}
 done
 if [ "${1:-}" = pause ]; then
     [ "$failed" != 0 ] || check pauses-briefly pauses_briefly "$first_rows"

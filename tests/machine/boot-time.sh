@@ -12,7 +12,9 @@ export APPLIANCE_KERNEL=${APPLIANCE_KERNEL:-linux-image-amd64}
 first >/dev/null && appliance 1 >/dev/null || exit
 echo "upgrade file: $(stat -c %s "$run/image.upgrade") bytes"
 for ((boot = 1; boot <= ${1:-3}; boot++)); do
-    inside sh -c 'initctl poweroff >/dev/null &' && within "$generous" test -e "$run/node1/exit" && appliance stop >/dev/null &&
+    inside sh -c 'initctl poweroff >/dev/null &' &&
+        within "$generous" test -e "$run/node1/exit" &&
+        appliance stop >/dev/null &&
         APPLIANCE_QEMU='-icount shift=0' appliance 1 >/dev/null || exit
     # Field 22 of stat is the start of a process, in hundredths of a second after the kernel's.
     # shellcheck disable=SC2016 # the guest's shell expands it

@@ -35,7 +35,8 @@ base() {
 # `builds ENGINE OPTION...` adds the options to the guide's command. The checkout is one of Windows.
 builds() {
     local command
-    tar -C "$scratch/base" -c . | "$1" import --change 'ENV LAB_BIN=/programs' --change 'ENV PATH=/usr/sbin:/usr/bin' - localhost/base || return
+    tar -C "$scratch/base" -c . |
+        "$1" import --change 'ENV LAB_BIN=/programs' --change 'ENV PATH=/usr/sbin:/usr/bin' - localhost/base || return
     git clone --quiet --config core.autocrlf=true --config core.symlinks=false "$repo" "$scratch/$1" || return
     cd "$scratch/$1" || return
 

@@ -51,7 +51,8 @@ rolls_back_a_bad_release() {
     publish bad || return
     is_told "rolled back from $bad" || return
     all_run "$old" || return
-    [ "$(cat "$run"/node?/console.log | grep -ac 'Kernel panic')" = 3 ] || because "not exactly one machine has tried it"
+    [ "$(cat "$run"/node?/console.log | grep -ac 'Kernel panic')" = 3 ] ||
+        because "not exactly one machine has tried it"
 }
 
 takes() {

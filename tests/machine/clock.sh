@@ -22,7 +22,12 @@ is_right() {
     [ "${error#-}" -lt 60 ]
 }
 node_status_has() { [[ $(on_machine "$1" node-agent status) == *"$2"* ]]; }
-has_no_warning() { [[ $(on_machine "$1" node-agent status) =~ ^node\  ]] && ! node_status_has "$1" 'time server'; }
+
+has_no_warning() {
+    [[ $(on_machine "$1" node-agent status) =~ ^node\  ]] &&
+        ! node_status_has "$1" 'time server'
+}
+
 has_address() { [[ $(on_machine 1 ip -4 -o address show scope global) == *"$1"* ]]; }
 no() { ! "$@"; }
 # `soon COMMAND...` waits for COMMAND to succeed. The wait is shorter than the five minutes after which a machine would

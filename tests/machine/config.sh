@@ -25,13 +25,19 @@ has_ssh() { by_ssh "${1:-10.99.0.1}" true </dev/null; }
 is_up() { inside node-agent status --check; }
 pids() { inside systemctl show --property MainPID "$@"; }
 # `yaml [LINE...]` prints a node.yaml with the cluster's key, or with $key, and these lines.
-yaml() { printf '%s\n' "cluster: {auth_key: ${key:-$(<"$run/disks/cluster.key")}}" 'discovery: {lan: true, node_name: node1}' "$@"; }
+yaml() {
+    printf '%s\n' "cluster: {auth_key: ${key:-$(<"$run/disks/cluster.key")}}" 'discovery: {lan: true, node_name: node1}' "$@"
+}
+
 # `apply [LINE...]` applies that file. A trial outlasts the test, unless $seconds is set.
 apply() {
     inside sh -c "echo $(yaml "$@" | base64 -w 0) | base64 -d | node-agent config apply - --timeout ${seconds:-3600} 2>&1"
 }
 # `on_partition SCRIPT` runs SCRIPT while the partition is mounted on /mnt, as its owner does it.
-on_partition() { inside sh -c "mount -t vfat /dev/config /mnt && { $1; } 2>&1; ended=\$?; umount /mnt && exit \$ended"; }
+on_partition() {
+    inside sh -c "mount -t vfat /dev/config /mnt && { $1; } 2>&1; ended=\$?; umount /mnt && exit \$ended"
+}
+
 stored() { on_partition 'cat /mnt/node.yaml'; }
 
 # Attaches a second disk, whose partition config has a repair file with another key.
@@ -73,7 +79,9 @@ confirmed() {
     before=$(pids gossip dhcp) || return
     has "$(apply "$login" 'firewall: {allow: [22]}')" 'PC\user' 'SSH starts' 'restart: node-agent' 'applied, on trial' || return
     within "$generous" has_ssh || because "no SSH: $(inside initctl status ssh)" || return
-    within "$generous" status_has 'open ports: 22, ' && status_has 'is on trial' || because "$(inside node-agent status)" || return
+    within "$generous" status_has 'open ports: 22, ' &&
+        status_has 'is on trial' ||
+        because "$(inside node-agent status)" || return
     [[ $(stored) != *login* ]] || because "the change is stored before it is confirmed" || return
     has "$(by_ssh 10.99.0.1 node-agent config confirm </dev/null)" 'confirmed, and stored' || return
     has "$(stored)" "$login" || return
@@ -169,7 +177,9 @@ last_good() {
 
     # The command runs in the background, since the shell of a machine that reboots never answers.
     inside sh -c 'echo b >/proc/sysrq-trigger &' || true
-    within "$generous" has_started 2 && within "$generous" has_ssh || because "there is no SSH after the reboot" || return
+    within "$generous" has_started 2 &&
+        within "$generous" has_ssh ||
+        because "there is no SSH after the reboot" || return
     within "$generous" status_has 'node id' || return
     same_node || return
 
@@ -181,7 +191,11 @@ last_good() {
 }
 
 # `has_nested_address ADDRESS` succeeds if the stored node.yaml has virtual_ip below `capabilities`, and not at the top.
-has_nested_address() { stored | grep -A 1 '^ *capabilities:' | grep -F "virtual_ip: \"$1\"" && ! stored | grep ^virtual_ip; }
+has_nested_address() {
+    stored | grep -A 1 '^ *capabilities:' | grep -F "virtual_ip: \"$1\"" &&
+        ! stored | grep ^virtual_ip
+}
+
 # Version 0.1.0 refuses virtual_ip at the top level, and the owner may roll back to it.
 virtual_ip() {
     inside sh -c '{ cat /etc/cluster-os/node.yaml; echo virtual_ip: 10.99.0.50; } | node-agent config apply -' &&

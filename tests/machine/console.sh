@@ -18,7 +18,10 @@ set -uo pipefail
 screen() { inside cat /dev/vcs1; }
 on_screen() { [[ $(screen) == *"$1"* ]]; }
 # `displays TEXT` waits until the screen shows TEXT.
-displays() { within "$generous" on_screen "$1" || because "the screen does not say \"$1\", but: $(screen | tr -s ' ')"; }
+displays() {
+    within "$generous" on_screen "$1" || because "the screen does not say \"$1\", but: $(screen | tr -s ' ')"
+}
+
 host_key() { inside dropbearkey -y -f /var/lib/cluster-os/ssh_host_key | sed -n 's/^Fingerprint: //p'; }
 # Prints the lines of the kernel's log that contain $1.
 kernel_lines() { inside grep -F -e "$1" /var/log/cluster-os/kernel-events.log; }
@@ -55,7 +58,8 @@ page() {
         '{"problems": [{"subsystem": "login", "severity": "error", "text": "a planted problem"}]}' || return
     displays 'node1 is NOT healthy' || return
     displays 'wrong      a planted problem' || return
-    [[ $(inside node-agent status --check) == *'not healthy: a planted problem'* ]] || because "the check misses it" || return
+    [[ $(inside node-agent status --check) == *'not healthy: a planted problem'* ]] ||
+        because "the check misses it" || return
 
     inside mv /run/appliance/saved /run/appliance/status.json || return
     displays 'node1 is healthy' || return
@@ -73,7 +77,9 @@ login() {
     displays 'Press Enter' || return
     monitor 'sendkey ret' || return
     displays 'node1 login:' || return
-    inside sh -c 'rm /etc/shadow; killall getty' && within "$generous" has_no_login || because "the page does not return" || return
+    inside sh -c 'rm /etc/shadow; killall getty' &&
+        within "$generous" has_no_login ||
+        because "the page does not return" || return
     [ "$(inside systemctl show --property MainPID screen)" = "$before" ] || because "the unit screen has restarted"
 }
 
@@ -118,7 +124,11 @@ tools() {
     prints 111/tcp 'grep ^sunrpc /etc/services' || return
     prints 10.99.0.254 'ping -c 1 10.99.0.254 >/dev/null; ipneigh'
 }
-trim() { inside initctl start ssd-trim && within "$generous" prints 'trimmed on /dev/vd' 'initctl logs ssd-trim'; }
+
+trim() {
+    inside initctl start ssd-trim &&
+        within "$generous" prints 'trimmed on /dev/vd' 'initctl logs ssd-trim'
+}
 
 has_driver() { inside test -e /sys/module/virtio_scsi; }
 hotplug() {
@@ -128,7 +138,11 @@ hotplug() {
 }
 
 # `note TEXT` has the kernel log TEXT, and waits until it is in the unit's log.
-note() { inside sh -c "echo '$1' >/dev/kmsg" && { within "$generous" is_logged "$1" || because "\"$1\" is not logged"; }; }
+note() {
+    inside sh -c "echo '$1' >/dev/kmsg" &&
+        { within "$generous" is_logged "$1" || because "\"$1\" is not logged"; }
+}
+
 kernel_log() {
     note 'first note' || return
     note 'second note' || return
@@ -147,7 +161,9 @@ new_identity() {
     within "$generous" has_started 2 || because "the machine does not reboot: $(inside cat /var/said)" || return
     within "$generous" is_up || because "the new node is not healthy: $(is_up)" || return
     [[ $(inside node-agent info) != *"$before"* ]] || because "it has kept its identity" || return
-    displays 'host key SHA256:' && [ "$(host_key)" != "$key" ] || because "it has kept its SSH host key" || return
+    displays 'host key SHA256:' &&
+        [ "$(host_key)" != "$key" ] ||
+        because "it has kept its SSH host key" || return
     inside sh -c 'cd /var/lib/cluster-os/copied-* && test -s identity.json && test -s ssh_host_key' ||
         because "the old files are lost"
 }

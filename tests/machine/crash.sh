@@ -60,7 +60,8 @@ kernel_panic() {
     inside sh -c 'sync; (sleep 2; echo c >/proc/sysrq-trigger) >/dev/null 2>&1 &'
     within "$generous" has_started 2 || return
     within "$generous" same_node || return
-    within "$generous" status_has 'its kernel crashed: Kernel panic' || because "the status is: $(inside node-agent status)" || return
+    within "$generous" status_has 'its kernel crashed: Kernel panic' ||
+        because "the status is: $(inside node-agent status)" || return
     inside grep -qw pstore /proc/mounts || return
     [ -z "$(inside ls /sys/fs/pstore)" ]
 }

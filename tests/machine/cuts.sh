@@ -27,7 +27,9 @@ is_whole() {
     ! grep -iE 'share|circular|truncat|invalid|bad |beyond|corrupt|delet|dupl' "$run/said" | grep -v 'Dirty bit' ||
         because "the boot partition is not whole" || return
     # Only a cut during the first boot may leave no data partition, and then nothing more is checked.
-    [ "$(sfdisk --part-label "$copy" 3 2>/dev/null)" = data ] || [ "$moment" != first_start ] || return 0
+    if [ "$(sfdisk --part-label "$copy" 3 2>/dev/null)" != data ] && [ "$moment" = first_start ]; then
+        return 0
+    fi
     has_whole_data "$copy"
 }
 # Boots the node, and stores the duration in $starting, within which `later_start` cuts the power.
@@ -76,7 +78,10 @@ running() {
     comes_back
 }
 # `keeps VERSION` waits until the node runs that image and has marked it good.
-keeps() { within "$generous" status_has "system     $1"$'\n' || because "it does not keep $1: $(inside node-agent status)"; }
+keeps() {
+    within "$generous" status_has "system     $1"$'\n' || because "it does not keep $1: $(inside node-agent status)"
+}
+
 # Cuts the power while the node marks the new image good, which takes about two seconds on this throttled disk.
 keeping() {
     local began=$SECONDS
@@ -86,7 +91,8 @@ keeping() {
 
     appliance stop || return
     APPLIANCE_QEMU='-set drive.disk.throttling.iops-write=8' power_on || return
-    within "$generous" shows 'shell is up' || because "the new image does not boot: $(tail "$run/node1/console.log")" || return
+    within "$generous" shows 'shell is up' ||
+        because "the new image does not boot: $(tail "$run/node1/console.log")" || return
     inside sh -c 'until grep -q "vfat rw" /proc/mounts || grep -q "upgrade.: .good" /run/appliance/status.json; do sleep 0.05; done' || true
     cut_within 2 || return
 

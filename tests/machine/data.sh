@@ -28,7 +28,10 @@ is_mounted() { [ "$(inside findmnt -n -o FSTYPE -d backward -f "$1")" = "$2" ]; 
 mounts() { within "$generous" is_mounted "$@" || because "$1 is not $2: $(inside node-agent status)"; }
 takes_no_writes() { [[ $(inside touch "$1/file") == *'Read-only file system'* ]] || because "$1 takes writes"; }
 to_partition() { mcopy -D o -i "$run/disks/node1.img@@513M" - "::$1"; }
-on_partition() { inside sh -c "mount -t vfat /dev/config /media && cd /media && $1; cd / && umount /media && initctl reload"; }
+
+on_partition() {
+    inside sh -c "mount -t vfat /dev/config /media && cd /media && $1; cd / && umount /media && initctl reload"
+}
 
 start() {
     local name qemu="-monitor pipe:$run/monitor -device pcie-root-port,id=spare -device virtio-scsi-pci"
@@ -88,7 +91,8 @@ files_for_k3s() {
     await_status 'manifests/a.yaml.txt on the partition config is not used' || return
     finds 'a.yaml.txt' || return
     inside test -s "$manifest" -a -s "$archive" || return
-    [ "$(inside stat -L -c %a /etc/rancher/k3s/registries.yaml)" = 600 ] || because "others can read registries.yaml" || return
+    [ "$(inside stat -L -c %a /etc/rancher/k3s/registries.yaml)" = 600 ] ||
+        because "others can read registries.yaml" || return
     inside touch "$k3s/agent/images/own.tar" || return
     on_partition 'rm manifests/old.yaml images/APP.TAR' || return
     [ "$(inside find "$k3s/agent/images" "$k3s/server/manifests" -type f)" = "$k3s/agent/images/own.tar"$'\n'"$manifest" ] ||
@@ -130,7 +134,8 @@ another_k3s() {
     ! has_new_k3s || return
     inside rm /run/k3s-saw || return
     names_k3s "$sum" || return
-    within 300 inside test -e /run/k3s-saw || because "k3s does not restart: $(inside initctl logs k3s-binary)" || return
+    within 300 inside test -e /run/k3s-saw ||
+        because "k3s does not restart: $(inside initctl logs k3s-binary)" || return
     has_new_k3s
 }
 
@@ -150,7 +155,8 @@ reboots() {
 
     ! grep -aE 'unable to (unmount|make .* read-only)' "$run/node1/console.log" &&
         ! inside dmesg | grep -i 'recovery' || because "a disk was not unmounted" || return
-    [ "$(inside cat /var/lib/cluster-os/formatting)" = USED ] || because "the format of HALF is still recorded" || return
+    [ "$(inside cat /var/lib/cluster-os/formatting)" = USED ] ||
+        because "the format of HALF is still recorded" || return
     cmp "$run/USED" "$run/USED.before" || because "the disk with data has changed" || return
 
     within 300 inside test -e /run/k3s-saw || return
@@ -169,7 +175,8 @@ comes_late() {
 changes() {
     inside env 'EDITOR=sed -i /new:\|used:/d' node-agent config edit || return
     within "$generous" inside sh -c '! grep -E " /mnt/(new|used) " /proc/mounts' || because "a mount stays" || return
-    within "$generous" inside sh -c '! grep data_disks /run/appliance/status.json' || because "$(inside node-agent status)" || return
+    within "$generous" inside sh -c '! grep data_disks /run/appliance/status.json' ||
+        because "$(inside node-agent status)" || return
     dumpe2fs -h "$run/007" | grep -q 'volume name: *fresh' || because "the new disk lacks its label"
 }
 

@@ -44,12 +44,16 @@ build_on() {
 
 # `files RELEASE` prints the checksums of the files on both partitions of that image, and of those in its initramfs.
 files() (
-    mkdir -p "$run/files-$1"/{esp,config,root} && cd "$run/files-$1" || exit
-    mcopy -s -i "$run/$1@@1M" '::*' esp && mcopy -s -i "$run/$1@@513M" '::*' config || exit
+    mkdir -p "$run/files-$1"/{esp,config,root} &&
+        cd "$run/files-$1" || exit
+    mcopy -s -i "$run/$1@@1M" '::*' esp &&
+        mcopy -s -i "$run/$1@@513M" '::*' config || exit
     # Each release of zstd compresses differently.
-    unpack_initramfs esp/EFI/clusteros/*.initrd root && rm esp/EFI/clusteros/*.initrd || exit
+    unpack_initramfs esp/EFI/clusteros/*.initrd root &&
+        rm esp/EFI/clusteros/*.initrd || exit
     # Lists each path with its mode and link target, and then the checksums of the regular files.
-    find . -printf '%p %m %l\n' -type f -fprint0 ../names | sort && sort -z ../names | xargs -0 sha256sum
+    find . -printf '%p %m %l\n' -type f -fprint0 ../names | sort &&
+        sort -z ../names | xargs -0 sha256sum
 )
 # `same_files RELEASE FIRST` compares the files of two images.
 same_files() { files "$1" >"$run/sums-$1" && diff "$run/sums-$2" "$run/sums-$1"; }
@@ -67,7 +71,8 @@ build_previous() {
 
 # `runs FILE` waits until the machine runs that image and its kernel, has marked it good, and is healthy.
 runs() {
-    within "$generous" status_has "system     $(version "$1")"$'\n' && within "$generous" inside initctl status ||
+    within "$generous" status_has "system     $(version "$1")"$'\n' &&
+        within "$generous" inside initctl status ||
         because "it does not run $(version "$1"): $(inside node-agent status; inside initctl status)" || return
     has "$(<"$run/$1.packages")" "linux-image-$(inside uname -r)"$'\t' || return
     # The test network has no time server.

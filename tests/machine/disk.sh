@@ -17,7 +17,7 @@ old=$(version_of 0) bad=$(version_of 1) good=$(version_of 2)
 export APPLIANCE_FIRMWARE=${APPLIANCE_FIRMWARE:-bios secure uefi}
 
 # Builds the two images to which the machines are upgraded later.
-later() {
+build_upgrades() {
     local -x APPLIANCE_OFFLINE=yes
     # The bad image panics: its init does not exist, and it names no root device.
     build bad 1 'rdinit=/none panic=1' || return
@@ -28,14 +28,15 @@ identities() {
     local k
     for k in 1 2 3; do appliance exec "$k" node-agent info || return; done
 }
-same() {
+same_nodes() {
     identities >"$run/after" 2>&1
     cmp "$run/before" "$run/after" || because "other nodes: $(<"$run/after")"
 }
 cluster() {
     appliance 3 || because "the nodes do not find each other" || return
     identities >"$run/before" 2>&1 || because "the nodes have no identity: $(<"$run/before")" || return
-    [ "$(sort -u "$run/before" | grep -c '^node id')" = 3 ] || because "some have one identity: $(<"$run/before")" || return
+    [ "$(sort -u "$run/before" | grep -c '^node id')" = 3 ] ||
+        because "some have one identity: $(<"$run/before")" || return
     # The warning about the missing time server is expected: the test network has none.
     ! grep -ahE ' (warning|error): ' "$run"/node?/console.log | grep -v 'no time server' >"$run/complaints" ||
         because "an ordinary start complains: $(<"$run/complaints")"
@@ -81,7 +82,7 @@ TOML
     appliance 3 || because "no cluster after a power cut" || return
     wait "$router" || because "$(<"$run/late")" || return
     rm "$run/disks/node1.second"
-    same
+    same_nodes
 }
 # Suspends the DHCP server until the screen of node2 reports that it has no address.
 late_router() {
@@ -97,7 +98,8 @@ late_router() {
 screen() { appliance exec 2 cat /dev/vcs1; }
 lacks_address() { [[ $(screen) == *'no address yet'* ]]; }
 panics() {
-    status_has "system     $old again, because $bad did not become good" && status_has panic ||
+    status_has "system     $old again, because $bad did not become good" &&
+        status_has panic ||
         because "the status does not say why: $(inside node-agent status)" || return
     [ "$(grep -c 'Kernel panic' "$run/node1/console.log")" = 3 ] || because "it was not tried three times"
 }
@@ -108,9 +110,10 @@ stays() {
     within "$generous" status_has "system     $good"$'\n' ||
         because "it does not keep the new system: $(inside node-agent status)" || return
     # The end of the trial must start k3s at once.
-    within 30 inside test -s /run/k3s-saw && [ "$(inside cat /run/k3s-saw | jq -r .upgrade)" = good ] ||
+    within 30 inside test -s /run/k3s-saw &&
+        [ "$(inside cat /run/k3s-saw | jq -r .upgrade)" = good ] ||
         because "k3s does not start after the trial, but in: $(inside cat /run/k3s-saw)" || return
-    same
+    same_nodes
 }
 
 # `refuses_file FILE CAUSE` checks that the node refuses the upgrade FILE with a message that contains CAUSE.
@@ -143,11 +146,12 @@ all() {
     [[ $said == *"node1: has $good already"*"node3: it runs $good, and is healthy"*"node2: $good is installed; this machine restarts now"* ]] ||
         because "the command does not upgrade the others: $said" || return
     within "$generous" finds_nothing_to_do || because "node2 does not keep the new system: $said" || return
-    same
+    same_nodes
 }
 # Also sets $said of the caller, which prints it after a timeout.
 finds_nothing_to_do() {
-    said=$(appliance exec 2 node-agent upgrade /var/good --all) && [[ $said == *'done: 3 machines have '* ]]
+    said=$(appliance exec 2 node-agent upgrade /var/good --all) &&
+        [[ $said == *'done: 3 machines have '* ]]
 }
 # Checks that the machine meets the requirements of a real k3s, although the k3s in the image is a stand-in.
 fits_k3s() {
@@ -159,7 +163,7 @@ fits_k3s() {
         because "no pod can start there"
 }
 
-fails() { [[ $(inside initctl status identity) == *failed* ]]; }
+has_identity_failed() { [[ $(inside initctl status identity) == *failed* ]]; }
 damaged() {
     local esp=$run/disks/node1.img@@1M
     appliance stop || return
@@ -169,9 +173,11 @@ damaged() {
     # This overwrites the first block group of ext4, with its descriptors and inode table.
     dd if=/dev/urandom of="$run/disks/node1.img" bs=512 seek=$(($(data_offset) / 512)) count=65536 conv=notrunc status=none
     ! APPLIANCE_WAIT=1 appliance 1 || because "it counts as a cluster" || return
-    within "$generous" fails || because "the unit identity does not fail: $(inside initctl status identity)" || return
+    within "$generous" has_identity_failed ||
+        because "the unit identity does not fail: $(inside initctl status identity)" || return
     inside grep -q "VERSION_ID=$old" /etc/os-release || because "it has not booted the image that loads" || return
-    status_has 'the data on /dev/vda3 is damaged' || because "it does not say why: $(inside node-agent status)" || return
+    status_has 'the data on /dev/vda3 is damaged' ||
+        because "it does not say why: $(inside node-agent status)" || return
     inside test ! -e /var/lib/cluster-os/identity.json || because "it has made a new identity"
 }
 # Debian may have published a package since the first build.
@@ -181,7 +187,7 @@ check disk first
 check a-bad-layout-is-refused "$repo/tests/machine/layout.sh" "$run/image"
 check packages-are-current-and-listed "$repo/tests/machine/packages.sh" "$run/image"
 if [ "$failed" = 0 ]; then
-    later >"$run/builds" 2>&1 &
+    build_upgrades >"$run/builds" 2>&1 &
     builds=$!
     check cluster-by-dhcp-and-key cluster
     check each-has-its-firmware firmware

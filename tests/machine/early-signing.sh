@@ -33,7 +33,8 @@ upgrades() {
     inside node-agent upgrade "$url" || return
     inside sh -c 'initctl reboot &' || true
     within "$very_generous" has_started 2 || because "it does not reboot" || return
-    within "$generous" slowly status_has "system     $(version_of 1)"$'\n' || because "$(inside node-agent status)" || return
+    within "$generous" slowly status_has "system     $(version_of 1)"$'\n' ||
+        because "$(inside node-agent status)" || return
     has_ssh
 }
 

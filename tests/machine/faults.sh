@@ -19,7 +19,9 @@ first_start() {
     local partition
     new_disk || return
     sfdisk --quiet --disk-id "$image" "$(</proc/sys/kernel/random/uuid)" || return
-    for partition in 1 2; do sfdisk --quiet --part-uuid "$image" "$partition" "$(</proc/sys/kernel/random/uuid)" || return; done
+    for partition in 1 2; do
+        sfdisk --quiet --part-uuid "$image" "$partition" "$(</proc/sys/kernel/random/uuid)" || return
+    done
     start || return
     inside node-agent info >"$run/before"
 }
@@ -29,7 +31,9 @@ configure() { mcopy -D o -i "$image@@513M" - "::$1"; }
 # unhealthy.
 complains() {
     status_has "wrong      $1" || because "the status does not say \"$1\": $(inside node-agent status)" || return
-    ! is_healthy >"$run/said" && grep -q 'unable to use the disk' "$run/said" || because "its check says: $(<"$run/said")" || return
+    ! is_healthy >"$run/said" &&
+        grep -q 'unable to use the disk' "$run/said" ||
+        because "its check says: $(<"$run/said")" || return
     types ''
     within "$generous" shows "wrong      $1" || because "the console does not say \"$1\""
 }
@@ -96,7 +100,12 @@ missing() {
     inside sh -c 'rm /var/large /var/rest && sync' || return
     is_healthy
 }
-failing() { inside sh -c 'echo test >/sys/fs/ext4/vda3/trigger_fs_error' && complains '/var cannot be written any more'; }
+
+failing() {
+    inside sh -c 'echo test >/sys/fs/ext4/vda3/trigger_fs_error' &&
+        complains '/var cannot be written any more'
+}
+
 # Hangs PID 1 by freezing its cgroup, since PID 1 ignores SIGSTOP. The machine must reboot, which also repairs the file
 # system error of the previous check.
 frozen() {
@@ -112,7 +121,8 @@ read_only() {
     complains 'this machine runs from memory, without k3s, and stores nothing: /dev/vda is read-only' || return
     finds 'this node runs from memory' || return
     [[ $(inside node-agent upgrade "$url") == *'/dev/vda is read-only'* ]] || because "it tries an upgrade" || return
-    [[ $(inside initctl status k3s) == 'k3s: '*skipped*' for '* ]] || because "k3s starts without its data: $(inside initctl status k3s)"
+    [[ $(inside initctl status k3s) == 'k3s: '*skipped*' for '* ]] ||
+        because "k3s starts without its data: $(inside initctl status k3s)"
 }
 # Corrupts the log directory by overwriting its first block. The node must keep its identity and run from memory.
 damaged() {
@@ -136,7 +146,8 @@ repaired() {
     debugfs -w -f - "$data" <<<$'clri /lib/cluster-os/identity.json\nssv state 2' || return
     printf '[unit.watchdog]\nenabled = false\n' | configure units.d/off.toml || return
     power_on || return
-    within "$generous" shows 'identity.json, and no new one is made' || because "it does not say so: $(inside node-agent info)" || return
+    within "$generous" shows 'identity.json, and no new one is made' ||
+        because "it does not say so: $(inside node-agent info)" || return
     inside test ! -e /var/lib/cluster-os/identity.json || because "it has made a new identity"
 }
 is_unwatched() { [ "$(inside cat /sys/class/watchdog/watchdog0/state)" = inactive ]; }
@@ -153,7 +164,11 @@ explains() {
 mistake() {
     APPLIANCE_CONFIG='clutser: 1' explains 'error: node.yaml on the partition config has a mistake: line 6: clutser: unknown key'
 }
-no_key() { : >"$run/disks/cluster.key" && explains 'node.yaml on the partition config has no auth_key below cluster'; }
+
+no_key() {
+    : >"$run/disks/cluster.key" &&
+        explains 'node.yaml on the partition config has no auth_key below cluster'
+}
 
 # Runs on a second machine, in parallel with the other checks. Replaces /var/lib/cluster-os/name with a FIFO, so that
 # /init blocks on reading that file at the next boot.

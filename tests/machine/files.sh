@@ -14,15 +14,29 @@ set -uo pipefail
 export APPLIANCE_FIRMWARE=${APPLIANCE_FIRMWARE:-bios}
 web=$run/node0/web store=/var/lib/cluster-os-k3s
 sum() { sha256sum <"$run/$1" | cut -d ' ' -f 1; }
-# `line SOURCE FILE` prints the section of node.yaml that names SOURCE, with the checksum of $run/FILE.
-line() { echo "roles: {k3s: true, capabilities: {k3s_binary: {arm64: {source: /none, sha256: $(sum image.upgrade)}, amd64: {source: '$1', sha256: $(sum "$2")}}}}"; }
-# `names K SOURCE FILE` applies that section to the node.yaml of machine K.
-names() { on_machine "$1" sh -c "{ grep -v ^roles: /etc/cluster-os/node.yaml; echo \"$(line "$2" "$3")\"; } | node-agent config apply -"; }
+# `k3s_section SOURCE FILE` prints the section of node.yaml that names SOURCE, with the checksum of $run/FILE.
+k3s_section() {
+    echo "roles: {k3s: true, capabilities: {k3s_binary: {arm64: {source: /none, sha256: $(sum image.upgrade)}, amd64: {source: '$1', sha256: $(sum "$2")}}}}"
+}
+
+# `set_k3s_source K SOURCE FILE` applies that section to the node.yaml of machine K.
+set_k3s_source() {
+    on_machine "$1" sh -c "{ grep -v ^roles: /etc/cluster-os/node.yaml; echo \"$(k3s_section "$2" "$3")\"; } | node-agent config apply -"
+}
+
 has_status() { [[ $(on_machine "$1" node-agent status) == *"$2"* ]]; }
-await_node_status() { within "$generous" has_status "$@" || because "the status lacks \"$2\": $(on_machine "$1" node-agent status)"; }
+
+await_node_status() {
+    within "$generous" has_status "$@" || because "the status lacks \"$2\": $(on_machine "$1" node-agent status)"
+}
+
 # `runs K MINOR` waits until machine K runs that k3s. The wait is shorter than the five minutes after which k3s would
 # start anyway, without a unit that hangs.
-runs() { within 200 on_machine "$1" grep -qsx "$2" /run/k3s-runs || because "node$1 does not run $2: $(on_machine "$1" initctl logs k3s-binary)"; }
+runs() {
+    within 200 on_machine "$1" grep -qsx "$2" /run/k3s-runs ||
+        because "node$1 does not run $2: $(on_machine "$1" initctl logs k3s-binary)"
+}
+
 # `has_only K FILE` succeeds if $run/FILE is the only k3s in the store of machine K, which names it by its checksum.
 has_only() { [ "$(on_machine "$1" sh -c "ls $store | xargs")" = "$(sum "$2") selected" ]; }
 keeps_only() { within "$generous" has_only "$@" || because "node$1 has $(on_machine "$1" ls "$store")"; }
@@ -33,7 +47,8 @@ release() {
     xz -dc "$run"/files/*.img.xz |
         dd of="$run/image" bs=1M iflag=fullblock conv=sparse status=none || return
     cp "$run"/files/*.upgrade "$run/image.upgrade" || return
-    ! mtype -i "$run/image@@513M" ::node.yaml | grep ^roles: || because "the template has the section that its owner adds" || return
+    ! mtype -i "$run/image@@513M" ::node.yaml | grep ^roles: ||
+        because "the template has the section that its owner adds" || return
     for minor in 35 36 37; do
         # shellcheck disable=SC2016 # the machine's shell expands it
         fake_k3s "$run/k3s-$minor" "minor=$minor version=v1.$minor.0+k3s1" 'echo $minor $* >>/run/k3s-calls
@@ -50,7 +65,7 @@ release() {
     printf '[unit.k3s]\nexec = ["k3s", "agent"]\nready = "exec"\n' | mcopy -i "$run/image@@513M" - ::units.d/k3s.toml
 }
 
-start() { APPLIANCE_CONFIG=$(line http://10.99.0.254/k3s k3s-35) APPLIANCE_QEMU='' appliance 2; }
+start() { APPLIANCE_CONFIG=$(k3s_section http://10.99.0.254/k3s k3s-35) APPLIANCE_QEMU='' appliance 2; }
 from_the_web() {
     await_node_status 1 'unable to fetch k3s from http://10.99.0.254/k3s: unable to download it: the server answers with HTTP 404' || return
     ! on_machine 1 node-agent status --check || return
@@ -77,13 +92,13 @@ only_for_members() {
 }
 wrong_files() {
     cp "$run"/k3s-* "$web/" || return
-    names 1 http://10.99.0.254/k3s-37 k3s-36 || return
+    set_k3s_source 1 http://10.99.0.254/k3s-37 k3s-36 || return
     await_node_status 1 "its SHA-256 is $(sum k3s-37)" || return
-    names 1 http://10.99.0.254/k3s-arm64 k3s-arm64 || return
+    set_k3s_source 1 http://10.99.0.254/k3s-arm64 k3s-arm64 || return
     await_node_status 1 'it is for arm64, and this machine is amd64' || return
     # shellcheck disable=SC2016 # the machine's shell expands it
     on_machine 1 sh -c 'fallocate -l $(($(df -k /var | awk "END { print \$4 }") * 1024 - 30000000)) /var/large' || return
-    names 1 http://10.99.0.254/k3s-36 k3s-36 || return
+    set_k3s_source 1 http://10.99.0.254/k3s-36 k3s-36 || return
     await_node_status 1 '/var lacks' || return
     runs 1 35 || return
     keeps_only 1 k3s-35
@@ -104,7 +119,8 @@ drains_and_changes() {
     keeps_only 1 k3s-36 || return
     within "$generous" on_machine 1 test ! -e /run/appliance/k3s-must-uncordon || return
     calls=$(on_machine 1 cat /run/k3s-calls)
-    [[ $calls == *'36 --version'*'35 api GET /api/v1/nodes?limit'*'36 agent'* && $calls == *'36 api '* ]] || because "k3s was called so: $calls"
+    [[ $calls == *'36 --version'*'35 api GET /api/v1/nodes?limit'*'36 agent'* && $calls == *'36 api '* ]] ||
+        because "k3s was called so: $calls"
 }
 # The server sends the start of the file, and then nothing.
 power_cut() {
@@ -112,12 +128,12 @@ power_cut() {
     printf '#!/bin/sh\necho; head -c 100000 /dev/zero; timeout 50 tail -f /dev/null\n' >"$web/cgi-bin/k3s" || return
     chmod +x "$web/cgi-bin/k3s" || return
 
-    names 1 http://10.99.0.254/cgi-bin/k3s k3s-37 || return
+    set_k3s_source 1 http://10.99.0.254/cgi-bin/k3s k3s-37 || return
     within "$generous" on_machine 1 test -s "$store/incoming" || return
     on_machine 1 sync || return
 
     power_off || return
-    APPLIANCE_CONFIG=$(line /data/k3s k3s-37) APPLIANCE_QEMU='' power_on
+    APPLIANCE_CONFIG=$(k3s_section /data/k3s k3s-37) APPLIANCE_QEMU='' power_on
     within "$generous" has_started 1 || return
     runs 1 36 || return
     await_node_status 1 'unable to fetch k3s from /data/k3s' || return

@@ -16,7 +16,10 @@ agent() {
     while [[ $line != *$'\xff{"return":'"$id}" ]] && read -r -t 120 line <&"$from"; do :; done
     [ $# = 1 ] || read -r -t 120 reply <&"$from"
     end_jobs "$relay"
-    [ $# = 1 ] || { [ -n "$reply" ] && jq -e "$2" <<<"$reply"; } || because "the reply to guest-$1 is: ${reply:-none}"
+
+    [ $# != 1 ] || return 0
+    { [ -n "$reply" ] && jq -e "$2" <<<"$reply"; } ||
+        because "the reply to guest-$1 is: ${reply:-none}"
 }
 
 # `agent_answers ADDRESS` checks the commands that change nothing. The machine has ADDRESS/24.

@@ -24,7 +24,9 @@ prepare() {
     local name
     (install_packages qemu-system-x86_64:qemu-system-x86 genisoimage:genisoimage socat:socat jq:jq ip:iproute2) || return
     first || return
-    for name in first second; do dropbearkey -t ed25519 -f "$run/$name" | grep '^ssh-' >"$run/$name.public" || return; done
+    for name in first second; do
+        dropbearkey -t ed25519 -f "$run/$name" | grep '^ssh-' >"$run/$name.public" || return
+    done
     mkdir "$run"/{node1,files}
     # This process holds the network namespace of the machines and of the SSH client.
     hold_network namespace
@@ -34,15 +36,20 @@ prepare() {
 # as the drive `volume`. The machine must be healthy, and let the key $login in at ADDRESS.
 boot() {
     local volume=()
-    [[ $* != *drive=volume* ]] || volume=(-drive "if=none,id=volume,format=raw,file=$run/volume")
-    [[ $* != *-cd,drive=volume* ]] || volume[1]+=,media=cdrom
+    if [[ $* == *-cd,drive=volume* ]]; then
+        volume=(-drive "if=none,id=volume,format=raw,file=$run/volume,media=cdrom")
+    elif [[ $* == *drive=volume* ]]; then
+        volume=(-drive "if=none,id=volume,format=raw,file=$run/volume")
+    fi
+
     [ -z "${qemu:-}" ] || end_jobs "$qemu"
     : >"$run/node1/console.log"
     nsenter -t "$namespace" -n "$repo/images/appliance/qemu" amd64 -m 1024 -device VGA \
         -serial "file:$run/node1/console.log" -drive "if=none,id=disk,format=raw,file=$run/disk" "${volume[@]}" \
         -netdev "user,id=wire,restrict=on,hostfwd=tcp:127.0.0.1:2222-$1:22" -device "$2,netdev=wire,mac=$mac,romfile=" "${@:3}" &
     qemu=$!
-    within "$generous" shows ' is healthy' || because "it does not come up: $(tail -n 20 "$run/node1/console.log")" || return
+    within "$generous" shows ' is healthy' ||
+        because "it does not come up: $(tail -n 20 "$run/node1/console.log")" || return
     within "$generous" inside true || because "the key '$login' has no login" || return
     inside dmesg | grep -E 'crng init done|Run /init'
 }
@@ -60,7 +67,10 @@ fresh() {
 }
 
 # `iso LABEL` makes $run/volume an ISO image of $run/files.
-iso() { rm -f "$run/volume" && genisoimage -quiet -iso-level 3 -J -R -V "$1" -o "$run/volume" "$run/files"; }
+iso() {
+    rm -f "$run/volume" &&
+        genisoimage -quiet -iso-level 3 -J -R -V "$1" -o "$run/volume" "$run/files"
+}
 
 fat() {
     rm -f "$run/volume" || return
@@ -123,7 +133,9 @@ agent_shutdown() {
     inside node-agent info | grep '^node id' >"$run/before" || return
     freeze || return
     agent shutdown || return
-    within "$generous" shows 'Power down' && shows 'gossip is down' || because "it does not shut down in order" || return
+    within "$generous" shows 'Power down' &&
+        shows 'gossip is down' ||
+        because "it does not shut down in order" || return
     wait "$qemu"
 }
 # The hardware is the default of `qm create`.
@@ -139,7 +151,10 @@ changed_volume() {
 }
 
 # Writes a node.yaml as the user data, with the cluster key and the SSH key $login.
-own_file() { printf '%s\nlogin: {ssh_authorized_keys: [%s]}\n' "$cluster" "$(<"$run/$login.public")" >"$run/files/user-data"; }
+own_file() {
+    printf '%s\nlogin: {ssh_authorized_keys: [%s]}\n' "$cluster" "$(<"$run/$login.public")" >"$run/files/user-data"
+}
+
 libvirt() {
     login=first
     fresh || return

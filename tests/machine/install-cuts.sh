@@ -46,9 +46,12 @@ cut_power() {
     APPLIANCE_QEMU=$throttled power_on || return
     within "$generous" shows "$2" || return
     cut_within "$3" || return
-    grep -aE '^(clusteros|install)' "$run/node1/console.log" | tail -n 1 | sed 's/^/cut after: /' >>"$run/moments" || true
+    grep -aE '^(clusteros|install)' "$run/node1/console.log" | tail -n 1 |
+        sed 's/^/cut after: /' >>"$run/moments" || true
 
-    power_on && within "$generous" is_on_disk || because "the install does not end: $(tail -n 5 "$run/node1/console.log")" || return
+    power_on &&
+        within "$generous" is_on_disk ||
+        because "the install does not end: $(tail -n 5 "$run/node1/console.log")" || return
     ! grep -aE '^clusteros: (warning|error): ' "$run/node1/console.log" || because "the boot complains" || return
     within "$generous" same_node || return
 

@@ -22,21 +22,21 @@ serve_time_late() {
 
 # Checks a static address in a node.yaml that names no interface. DHCP would give the machine a different address.
 static() {
-    local said
+    local said settings
     mkdir -p "$run/disks" || return
     truncate -s 3G "$run/disks/node1.second" || return
     # The second disk gets an unrelated file system, which `node-agent install` must not overwrite without --erase.
     mke2fs -q -F -t ext4 "$run/disks/node1.second" 100M || return
     serve_time_late &
 
-    said=$'network:\n  address: 10.99.0.77/24\n  gateway: 10.99.0.254\n  dns: 10.99.0.254\n  ntp: 10.99.0.254\n'
-    said+=$'firewall:\n  allow: [22]\nlogin:\n'
+    settings=$'network:\n  address: 10.99.0.77/24\n  gateway: 10.99.0.254\n  dns: 10.99.0.254\n  ntp: 10.99.0.254\n'
+    settings+=$'firewall:\n  allow: [22]\nlogin:\n'
     dropbearkey -t ed25519 -f "$run/key" >"$run/key.pub" || return
     dropbearkey -t ed25519 -f "$run/other" || return
-    said+="  ssh_authorized_keys: $(grep '^ssh-' "$run/key.pub")"$'\n'
-    said+="  password_hash: $(openssl passwd -6 'a password')"
+    settings+="  ssh_authorized_keys: $(grep '^ssh-' "$run/key.pub")"$'\n'
+    settings+="  password_hash: $(openssl passwd -6 'a password')"
 
-    APPLIANCE_CONFIG=$said appliance 1 ||
+    APPLIANCE_CONFIG=$settings appliance 1 ||
         because "the node does not start" || return
 
     said=$(inside ip -4 -o address show scope global dev eth0)
@@ -78,7 +78,9 @@ login() {
 # `refuses_install ARGUMENT...` prints the refusal of `node-agent install`. It fails if the command succeeds.
 refuses_install() {
     local said
-    said=$(inside node-agent install "$@" 2>&1) && because "it takes ${1##*/}" && return 1
+    said=$(inside node-agent install "$@" 2>&1) &&
+        because "it takes ${1##*/}" &&
+        return 1
     echo "$said"
 }
 install() {
@@ -90,7 +92,8 @@ install() {
 
     [[ $(refuses_install /dve/vdb) == *"/dve/vdb is not a disk"* ]] || because "it takes what is no disk" || return
     [[ $(refuses_install /dev/vda --erase) == *"runs from /dev/vda"* ]] || because "it takes the stick" || return
-    [[ $(refuses_install /dev/vdb) == *"/dev/vdb has data (ext4)"*"--erase"* ]] || because "it takes a disk with data" || return
+    [[ $(refuses_install /dev/vdb) == *"/dev/vdb has data (ext4)"*"--erase"* ]] ||
+        because "it takes a disk with data" || return
     has_private_key "$run/disks/node1.img" || because "the test does not find the private key on the stick" || return
 
     # The command runs in the background, since the shell of a machine that reboots never answers.
@@ -131,10 +134,12 @@ alone() {
     APPLIANCE_FIRMWARE=bios APPLIANCE_CONFIG=$vlan_config appliance 1 || because "the disk does not start" || return
     same_node || return
     said=$(inside node-agent status)
-    [[ $said == *"node (1).yaml on the partition config is newer than node.yaml"* ]] || because "the other file is not named: $said" || return
+    [[ $said == *"node (1).yaml on the partition config is newer than node.yaml"* ]] ||
+        because "the other file is not named: $said" || return
 
     # The shell's serial port is a terminal, so the state has colour.
-    said=$(inside initctl status own) && grep -qE '^own: (.\[[0-9]+m)?up(.\[0m)? for ' <<<"$said" ||
+    said=$(inside initctl status own) &&
+        grep -qE '^own: (.\[[0-9]+m)?up(.\[0m)? for ' <<<"$said" ||
         because "a unit of the partition config is not up: $said" || return
     said=$(inside ip -4 -o address show scope global)
     [[ $said == *"eth0.20 "*" 10.99.20.7/24 "* && $said != *" eth0 "* ]] || because "its addresses are: $said" || return

@@ -47,7 +47,9 @@ binaries() {
     file=$(releases binary stable amd64) || return
     cmp "$file" web/download/v1.36.2+k3s1/k3s || return
     [ -x "$file" ] || return
-    [ "$(releases binary 1.36.2 amd64)" = "$file" ] && [ "$(grep -c 'v1.36.2%2Bk3s1/k3s ' web/log)" = 1 ] || because "it fetches again" || return
+    [ "$(releases binary 1.36.2 amd64)" = "$file" ] &&
+        [ "$(grep -c 'v1.36.2%2Bk3s1/k3s ' web/log)" = 1 ] ||
+        because "it fetches again" || return
 
     echo damaged >"$file" || return
     cmp "$(releases binary v1.36.2%2Bk3s1 amd64)" web/download/v1.36.2+k3s1/k3s || return

@@ -29,12 +29,19 @@ if [ "${1:-}" != inside ]; then
 fi
 # The files are copied first: they may be below /run, which the test replaces for `ip netns`.
 root=$checks/root
-"$repo/images/root.sh" "$root" "$LAB_BIN" && cp -R "$repo/images/appliance/disk/root/." "$root/" || exit
-mount -t tmpfs run /run && mkdir -p /run/netns /run/root && mount --bind "$root" /run/root || exit
+"$repo/images/root.sh" "$root" "$LAB_BIN" &&
+    cp -R "$repo/images/appliance/disk/root/." "$root/" || exit
+mount -t tmpfs run /run &&
+    mkdir -p /run/netns /run/root &&
+    mount --bind "$root" /run/root || exit
 root=/run/root
-mount -t sysfs sysfs /sys && mount -t proc proc $root/proc && mount -t sysfs sysfs $root/sys
+mount -t sysfs sysfs /sys &&
+    mount -t proc proc $root/proc &&
+    mount -t sysfs sysfs $root/sys
 touch $root/dev/null && mount --bind /dev/null $root/dev/null
-add_network router && ip link add eth0 type veth peer name lan netns router && ip -n router link set lan up
+add_network router &&
+    ip link add eth0 type veth peer name lan netns router &&
+    ip -n router link set lan up
 
 # `router NETWORK OPTION...` replaces the DHCP server by one at NETWORK.1 that leases NETWORK.20. The options are passed
 # to dnsmasq, which sends only those DHCP options that the client requests.
@@ -43,7 +50,8 @@ router() {
     local network=$1
     shift
     stop_router
-    ip -4 -n router address flush dev lan && ip -n router address add "$network.1/24" dev lan
+    ip -4 -n router address flush dev lan &&
+        ip -n router address add "$network.1/24" dev lan
     ip netns exec router dnsmasq --keep-in-foreground --conf-file=/dev/null --port=0 --interface=lan --bind-interfaces --user= \
         --no-ping --dhcp-authoritative --leasefile-ro --pid-file= --dhcp-range="$network.20,$network.${last:-20},1h" \
         --dhcp-option="option:dns-server,$network.1" "$@" &
@@ -78,7 +86,9 @@ no() { ! "$@"; }
 # The wait is shorter than the two minutes or more after which dnsmasq's leases and advertisements expire.
 soon() {
     within 90 "$@" && return
-    ip -o address show dev eth0 && ip route && cat $root/etc/resolv.conf /run/said
+    ip -o address show dev eth0 &&
+        ip route &&
+        cat $root/etc/resolv.conf /run/said
     because "not true: $*"
 }
 

@@ -38,7 +38,11 @@ url=http://10.99.0.254/clusteros.upgrade
 # `version_of DAY [RELEASE]` prints the version of an image that `build` makes of this checkout, or of RELEASE.
 version_of() {
     local manifest
-    if [ -n "${2:-}" ]; then manifest=$(git -C "$repo" show "$(commit_of "$2"):Cargo.toml"); else manifest=$(<"$repo/Cargo.toml"); fi
+    if [ -n "${2:-}" ]; then
+        manifest=$(git -C "$repo" show "$(commit_of "$2"):Cargo.toml")
+    else
+        manifest=$(<"$repo/Cargo.toml")
+    fi
     printf '%s-202701%02d.000000\n' "$(sed -n 's/^version = "\(.*\)"/\1/p' <<<"$manifest" | head -n 1)" $(($1 + 1))
 }
 
@@ -74,8 +78,12 @@ first() {
 }
 # `build_released RELEASE [ARGUMENT...]` is `first` with the scripts and the programs of RELEASE.
 build_released() {
-    local programs
-    programs=${RELEASED_BIN:-${RELEASES:-$("$repo/tests/kit/build-releases.sh" release "$1")}/$1} || return
+    local programs=${RELEASED_BIN:-} releases
+    if [ -z "$programs" ]; then
+        releases=${RELEASES:-$("$repo/tests/kit/build-releases.sh" release "$1")} || return
+        programs=$releases/$1
+    fi
+
     mkdir -p "$run/released/target" || return
     git -C "$repo" archive "$(commit_of "$1")" | tar -x -C "$run/released" || return
     # The Debian packages of that build are kept for the next run.
@@ -87,8 +95,11 @@ build_released() {
 unpack_initramfs() {
     local blocks=0
     # 070701 is the magic of an uncompressed cpio archive. cpio prints its size as "N blocks", of 512 bytes each.
-    [ "$(head -c 6 "$1" | tr -d '\0')" != 070701 ] || blocks=$(cpio -id -D "$2" <"$1" 2>&1) || return
-    tail -c "+$((${blocks%% *} * 512 + 1))" "$1" | zstd -dc | cpio --quiet -id -D "$2"
+    if [ "$(head -c 6 "$1" | tr -d '\0')" = 070701 ]; then
+        blocks=$(cpio -id -D "$2" <"$1" 2>&1) || return
+    fi
+    local microcode_bytes=$((${blocks%% *} * 512))
+    tail -c "+$((microcode_bytes + 1))" "$1" | zstd -dc | cpio --quiet -id -D "$2"
 }
 # `offer FILE` serves the upgrade file of that build at $url.
 offer() { ln -f "$run/$1.upgrade" "$run/image.upgrade"; }
@@ -110,6 +121,7 @@ power_off() {
 
 # `cut_within SECONDS` cuts the power at a random moment within the next SECONDS.
 cut_within() {
+    # RANDOM has only 15 bits, so two values are combined.
     local milliseconds=$(((RANDOM * 32768 + RANDOM) % ($1 * 1000)))
     sleep "$((milliseconds / 1000)).$(printf %03d $((milliseconds % 1000)))"
     power_off
@@ -124,7 +136,11 @@ monitor() { printf '%s\n' "$@" 1<>"$run/monitor.in"; }
 # `status_has TEXT` succeeds if the output of `node-agent status` on node1 contains TEXT.
 status_has() { [[ $(inside node-agent status) == *"$1"* ]]; }
 # `finds TEXT` succeeds if node1 has a finding with TEXT.
-finds() { has_finding "$1" inside node-agent status --json || because "no finding has \"$1\": $(inside node-agent status --json)"; }
+finds() {
+    has_finding "$1" inside node-agent status --json ||
+        because "no finding has \"$1\": $(inside node-agent status --json)"
+}
+
 # `has_started NUMBER` succeeds if node1 has booted exactly NUMBER times since it was powered on.
 has_started() { [ "$(grep -ac 'screen is up' "$APPLIANCE_RUN/node1/console.log")" = "$1" ]; }
 # Checks that node1 still has the identity that was saved in $run/before.

@@ -28,13 +28,16 @@ moved_gpt() {
     within "$generous" shows 'the machine reboots now'
 }
 bad_disk() {
-    within "$generous" shows 'the last move to /dev/vdb has failed' || because "it tries again: $(tail -n 5 "$run/node1/console.log")" || return
-    within "$generous" status_has 'unable to move this node to /dev/vdb' || because "the status is: $(inside node-agent status)" || return
+    within "$generous" shows 'the last move to /dev/vdb has failed' ||
+        because "it tries again: $(tail -n 5 "$run/node1/console.log")" || return
+    within "$generous" status_has 'unable to move this node to /dev/vdb' ||
+        because "the status is: $(inside node-agent status)" || return
     has_started 2 || return
     inside node-agent info >"$run/before"
 }
 card() {
-    [[ $(inside node-agent install) == */dev/mmcblk0*empty* ]] || because "the card is not listed: $(inside node-agent install)" || return
+    [[ $(inside node-agent install) == */dev/mmcblk0*empty* ]] ||
+        because "the card is not listed: $(inside node-agent install)" || return
     inside sh -c 'node-agent install /dev/mmcblk0 >/run/said 2>&1 &'
     within "$very_generous" has_started 3 || because "the machine does not reboot: $(inside cat /run/said)" || return
     within "$generous" same_node || return

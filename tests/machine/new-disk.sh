@@ -85,7 +85,8 @@ moved() {
     await_status 'the disk has a db already' || return
     await_status 'ABSENT) is unused' || return
     is_intact || return
-    [ "$(inside ls -A "$storage" | xargs)" = 'lost+found pvc-1 pvc-2' ] || because "the disk has $(inside ls -A "$storage")" || return
+    [ "$(inside ls -A "$storage" | xargs)" = 'lost+found pvc-1 pvc-2' ] ||
+        because "the disk has $(inside ls -A "$storage")" || return
     ! status_has 'hides the files' || because "originals are left: $(inside node-agent status)" || return
     inside touch /data/new /opt/app/new /srv/new
 }

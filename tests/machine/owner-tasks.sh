@@ -18,7 +18,12 @@ editor='EDITOR="cp /tmp/edited"'
 output_of() { on_pc "$@" 2>&1; }
 # `prints K TEXT COMMAND` succeeds if COMMAND on machine K prints TEXT.
 prints() { [[ $(output_of "$1" "$3" </dev/null) == *"$2"* ]]; }
-awaits() { within "$generous" slowly prints "$@" || because "'$3' does not print \"$2\", but: $(output_of "$1" "$3" </dev/null)"; }
+
+awaits() {
+    within "$generous" slowly prints "$@" ||
+        because "'$3' does not print \"$2\", but: $(output_of "$1" "$3" </dev/null)"
+}
+
 # `will_save K` takes the file that the editor on machine K will save from standard input.
 will_save() { output_of "$1" 'cat >/tmp/edited'; }
 own_file() { output_of "$1" applianced config read node.yaml </dev/null; }
@@ -81,7 +86,10 @@ edits_the_partition() {
 
 # `tries_network PART` edits the section of the page into the former file, with the test's router as the gateway.
 tries_network() {
-    { cat "$run/former" && yaml_of "$1" | sed 's/192\.168\.1\.1\b/10.99.0.254/g; s/192\.168\.1\./10.99.0./g'; } >"$run/edited" || return
+    {
+        cat "$run/former" &&
+            yaml_of "$1" | sed 's/192\.168\.1\.1\b/10.99.0.254/g; s/192\.168\.1\./10.99.0./g'
+    } >"$run/edited" || return
     inside sh -c "echo $(base64 -w 0 "$run/edited") | base64 -d >/tmp/edited" || return
     has "$(edits 1 --timeout 900)" 'on trial'
 }
@@ -117,7 +125,10 @@ sets_a_static_address() {
 
 # --- all machines ----------------------------------------------------------------------------------------------------
 
-has_no_firewall() { ! inside grep -q ^firewall: /etc/cluster-os/node.yaml && prints 1 'node id' 'node-agent status'; }
+has_no_firewall() {
+    ! inside grep -q ^firewall: /etc/cluster-os/node.yaml &&
+        prints 1 'node id' 'node-agent status'
+}
 
 # The owner misses the confirmation, and passes the saved edit to `apply --all`.
 changes_all_machines() {
@@ -166,7 +177,10 @@ starts_afresh() {
 }
 
 # `without_sections_of FILE` prints the YAML of standard input without the sections that FILE has too.
-without_sections_of() { awk -F : 'NR == FNR { has[$1]; next } /^[a-z]/ { is_left_out = $1 in has } !is_left_out' "$1" -; }
+without_sections_of() {
+    awk -F : 'NR == FNR { has[$1]; next } /^[a-z]/ { is_left_out = $1 in has } !is_left_out' "$1" -
+}
+
 is_alone() { [ "$(inside node-agent nodes --json | jq '.nodes | length')" = 1 ]; }
 
 leaves_the_cluster() {

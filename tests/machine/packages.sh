@@ -37,16 +37,19 @@ done
 while read -r package _; do
     [[ $package == '#' || -s doc/$package/copyright ]] || fail "$package has no licence"
 done <"$made.packages"
-[ "$(grep -c '"pkg:deb/' "$made.cdx.json")" = "$(grep -vc '^#' "$made.packages")" ] || fail "the SBOM has other packages"
+[ "$(grep -c '"pkg:deb/' "$made.cdx.json")" = "$(grep -vc '^#' "$made.packages")" ] ||
+    fail "the SBOM has other packages"
 grep -q '"pkg:cargo/gotatun@' "$made.cdx.json" || fail "the SBOM lacks a crate"
 grep -q /package/linux/6 doc/clusteros/sources || fail "the source of the signed kernel is not named"
 grep -q /rust-lang/rust/tree/1 doc/clusteros/sources || fail "the source of Rust's standard library is not named"
-grep -qE '^(libc6-dev|# unknown: .* glibc )' "$made.packages" || fail "the list is silent about the glibc of our programs"
+grep -qE '^(libc6-dev|# unknown: .* glibc )' "$made.packages" ||
+    fail "the list is silent about the glibc of our programs"
 
 outdated() { APPLIANCE_OFFLINE=yes "$repo/images/appliance/outdated" "$@" 2>&1 || echo "exit $?"; }
 # Gives `outdated` the image's list, with older versions of libc6 and of the kernel.
 said=$(sed -E 's/^(libc6\t)[^\t]*/\12.41-1/; s/^linux-image-[^-]*(-[^\t]*\t)[^\t]*/linux-image-6.12.1+deb13\16.12.1-1/' "$made.packages" | outdated -)
-[[ $said == *'libc6 2.41-1 -> 2.41-'*'amd64 6.12.1-1 -> 6.12.'*'exit 1' && $said != *pci.ids* ]] || fail "outdated says: $said"
+[[ $said == *'libc6 2.41-1 -> 2.41-'*'amd64 6.12.1-1 -> 6.12.'*'exit 1' && $said != *pci.ids* ]] ||
+    fail "outdated says: $said"
 said=$(outdated "$made.cdx.json")
 [[ $said == *'line 1 is not a package'*'exit 2' ]] || fail "outdated says of another file: $said"
 
@@ -55,7 +58,8 @@ echo '.ident "Debian package: libc6-dev 2.41-1 amd64 glibc=2.41-1"' | as -o old
 echo '.ident "Debian package: libc6-dev 9 amd64 glibc=9"' | as -o new
 echo '.ident "GCC"' | as -o other
 said=$(linked_packages old new other | outdated -)
-[[ $said == *'are not checked'*'libc6-dev 2.41-1 -> 2.41-'*'exit 1' ]] || fail "outdated says of prebuilt programs: $said"
+[[ $said == *'are not checked'*'libc6-dev 2.41-1 -> 2.41-'*'exit 1' ]] ||
+    fail "outdated says of prebuilt programs: $said"
 
 # --- an archive that changes -----------------------------------------------------------------------------------------
 
@@ -79,7 +83,9 @@ publish() (
     touch non-free-firmware/binary-amd64/Packages
     {
         printf 'Codename: %s\nDate: %s\nSHA256:\n' "$1" "$(date -Ru -d "@$date")"
-        for list in */*/Packages; do printf ' %.64s %s %s\n' "$(sha256sum "$list")" "$(stat -c %s "$list")" "$list"; done
+        for list in */*/Packages; do
+            printf ' %.64s %s %s\n' "$(sha256sum "$list")" "$(stat -c %s "$list")" "$list"
+        done
     } | gpg --quiet --batch --local-user "${3:-archive}" --clearsign >InRelease
     # apt notices a change by the date of a file.
     touch -d "@$date" InRelease ./*/*/Packages
@@ -97,7 +103,8 @@ gets 1
 before=$serial
 publish trixie-security 2
 gets 2
-((SOURCE_DATE_EPOCH == commit_date && serial > before)) || fail "a newer package makes no newer version: $before, $serial"
+((SOURCE_DATE_EPOCH == commit_date && serial > before)) ||
+    fail "a newer package makes no newer version: $before, $serial"
 publish trixie-security 3 stranger
 ! (read_debian_lists) || fail "the build accepts a list with a stranger's signature"
 rm -r dists/trixie-security

@@ -17,7 +17,8 @@ builds() {
     first --k3s-tools || return
     mcopy -i "$run/image@@1M" '::EFI/clusteros/*.initrd' "$run/initrd" || return
     unpack_initramfs "$run/initrd" "$root" || return
-    [ "$(stat -c %s "$run/image.upgrade")" -le 100000000 ] || because "the upgrade file has $(stat -c %s "$run/image.upgrade") bytes"
+    [ "$(stat -c %s "$run/image.upgrade")" -le 100000000 ] ||
+        because "the upgrade file has $(stat -c %s "$run/image.upgrade") bytes"
 }
 # The updates are those for Core processors of the 4th and the 12th generation, and for Zen 2.
 has_microcode() {
@@ -46,7 +47,8 @@ boots() {
 has_time_zones() { [ "$(inside sh -c 'date +%Z; TZ=Asia/Tokyo date +%Z')" = $'UTC\nJST' ]; }
 links_to() { [ "$(inside readlink -f "$1")" = "$2" ] || because "the links are: $(inside ls -l "${1%/*}")"; }
 has_links() {
-    within "$generous" slowly links_to /dev/serial/by-id/usb-QEMU_QEMU_USB_SERIAL_A1-if00-port0 /dev/ttyUSB0 && links_to /dev/disk/by-id/ata-Disk_S1 /dev/sda
+    within "$generous" slowly links_to /dev/serial/by-id/usb-QEMU_QEMU_USB_SERIAL_A1-if00-port0 /dev/ttyUSB0 &&
+        links_to /dev/disk/by-id/ata-Disk_S1 /dev/sda
 }
 takes_the_settings() {
     inside test ! -e /sys/module/i915 || return
@@ -62,7 +64,8 @@ takes_the_settings() {
 names_the_card() {
     # shellcheck disable=SC2016 # the guest's shell expands it
     inside sh -c 'card=$(readlink -f /sys/class/net/eth0/device/..) && echo "${card##*/}" >"$card/driver/unbind"' &&
-        within "$generous" shows 'PCI 1af4:1000' || because "the console says: $(tail -n 12 "$run/node1/console.log")" || return
+        within "$generous" shows 'PCI 1af4:1000' ||
+        because "the console says: $(tail -n 12 "$run/node1/console.log")" || return
 }
 # The boot may have deleted the driver's files, so this runs in the unpacked image.
 keeps_the_gpu_off() {

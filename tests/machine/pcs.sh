@@ -49,7 +49,8 @@ has_shown() { grep -qsaF -e "$2" "$run/screen$1"; }
 gets_to_show() {
     local text
     for text in "${@:2}"; do
-        within "$very_generous" has_shown "$1" "$text" || because "PC $1 does not show '$text': $(tail -n 30 "$run/screen$1" "$run/qemu.log")" || return
+        within "$very_generous" has_shown "$1" "$text" ||
+            because "PC $1 does not show '$text': $(tail -n 30 "$run/screen$1" "$run/qemu.log")" || return
     done
 }
 
@@ -95,7 +96,8 @@ choose_the_stick_once() {
     local number
     gets_to_show "$1" 'Shell> ' || return
     printf 'bcfg boot dump\r' >"$run/keys$1" || return
-    number=$(within "$generous" stick_entry "$1") || because "the firmware does not list the stick: $(tail -n 30 "$run/screen$1")" || return
+    number=$(within "$generous" stick_entry "$1") ||
+        because "the firmware does not list the stick: $(tail -n 30 "$run/screen$1")" || return
     # BootNext is little-endian, so the two bytes of the number are swapped.
     printf 'setvar BootNext -nv -bs -rt =%s\rreset\r' "${number:2}${number:0:2}" >"$run/keys$1"
 }

@@ -19,7 +19,10 @@ other=arm64
 [ "$(uname -m)" = x86_64 ] || other=amd64
 
 # `program FILE...` writes a script with the lines on standard input to each FILE.
-program() { { echo '#!/bin/bash' && cat; } | tee "$@" >/dev/null && chmod +x "$@"; }
+program() {
+    { echo '#!/bin/bash' && cat; } | tee "$@" >/dev/null &&
+        chmod +x "$@"
+}
 
 copy_the_checkout() {
     mkdir "$clone" || return
@@ -101,7 +104,10 @@ new_host() {
     in_copy "$scratch/rust/rustup" target add "$(uname -m)-unknown-linux-gnu"
 }
 # This host has every target.
-new_complete_host() { new_host cargo rustc rustup && in_copy rustup target add {x86_64,aarch64}-unknown-linux-{gnu,musl}; }
+new_complete_host() {
+    new_host cargo rustc rustup &&
+        in_copy rustup target add {x86_64,aarch64}-unknown-linux-{gnu,musl}
+}
 
 # `compiles COMMAND...` checks that COMMAND gets as far as its first build.
 compiles() {
@@ -137,7 +143,9 @@ advice_helps() {
     new_host "$@" || return
     in_copy "$scratch/rust/rustup" target add {x86_64,aarch64}-unknown-linux-gnu || return
     stops_before_compiling 'unable to build for musl' images/release || return
-    in_copy bash -e -o pipefail -c "${said##*run: }" && [ -z "$said" ] || because "the advice fails: $said" || return
+    in_copy bash -e -o pipefail -c "${said##*run: }" &&
+        [ -z "$said" ] ||
+        because "the advice fails: $said" || return
     compiles images/release
 }
 

@@ -21,7 +21,11 @@ trap 'engine_stop; clean' EXIT
 sources=$run/sources channel=$run/channel
 export APPLIANCE_FIRMWARE=${APPLIANCE_FIRMWARE:-bios} APPLIANCE_CHANNEL=http://10.99.0.254:8001/channel/
 
-commit() { git -C "$sources" add --all && git -C "$sources" -c user.name=Test -c user.email=test@example.org commit --quiet --message "$@"; }
+commit() {
+    git -C "$sources" add --all &&
+        git -C "$sources" -c user.name=Test -c user.email=test@example.org commit --quiet --message "$@"
+}
+
 publish() { "$sources/images/publish" "$channel" >"$run/said" 2>&1; }
 said() { has "$(<"$run/said")" "$@"; }
 state() { find "$channel" -mindepth 1 -printf '%P %s %T@\n' | sort; }
@@ -34,7 +38,9 @@ publishes() {
     said "making release $1: $2"$'\n' "release $1 is in" || return
     (cd "$channel" && sha256sum --quiet --check "r$1-SHA256SUMS") || return
     read -r _ version file < <(grep ^amd64 "$channel/channel.txt")
-    [[ $file == "r$1-"* ]] && dpkg --compare-versions "$version" gt "$before" || because "it lists $file, $version, after $before" || return
+    [[ $file == "r$1-"* ]] &&
+        dpkg --compare-versions "$version" gt "$before" ||
+        because "it lists $file, $version, after $before" || return
     state >"$run/state"
 }
 
@@ -53,8 +59,9 @@ prepare() {
 machines_begin() {
     stable_is v1.36.1+k3s1 || return
     ln -s "$channel" "$k3s_web/channel" || return
-    # The image is dated two days ago, so that each release is newer.
-    APPLIANCE_CHANNEL='' build image "$(((EPOCHSECONDS - 1798761600) / 86400 - 2))" '' --k3s-tools || return
+    # The image is dated two days ago, so that each release is newer. `build` counts the days from 1 January 2027.
+    local today=$(((EPOCHSECONDS - 1798761600) / 86400))
+    APPLIANCE_CHANNEL='' build image "$((today - 2))" '' --k3s-tools || return
     APPLIANCE_QEMU='' APPLIANCE_CONFIG="roles: {k3s: true}
 upgrade: {channel: '$APPLIANCE_CHANNEL', window: '* * * * *', wait: 0s, soak: 1m}
 alerts: {url: 'http://10.99.0.254:8080/alerts'}
@@ -67,21 +74,32 @@ network: {ntp: [10.99.0.254]}" appliance 3 || return
     all_run_k3s v1.36.1+k3s1
 }
 # `started_at K VERSION` prints when machine K has first started that k3s.
-started_at() { appliance exec "$1" cat /var/lib/rancher/k3s/starts | awk -v version="$2" '$1 == version { print $2; exit }' | grep .; }
+started_at() {
+    appliance exec "$1" cat /var/lib/rancher/k3s/starts | awk -v version="$2" '$1 == version { print $2; exit }' |
+        grep .
+}
+
 runs_k3s() { [[ $(appliance exec "$1" wget -q -O - http://127.0.0.1:6443/version) == *"$2"* ]]; }
 all_run_k3s() {
     local k
     # The wait ends before a turn that hangs is given up, after 20 minutes.
-    for k in 3 1 2; do within 1200 slowly runs_k3s "$k" "$1" || because "node$k: $(appliance exec "$k" node-agent status)" || return; done
+    for k in 3 1 2; do
+        within 1200 slowly runs_k3s "$k" "$1" || because "node$k: $(appliance exec "$k" node-agent status)" || return
+    done
 }
 # `machines_take K3S` waits until all machines run the last release, and its k3s.
 machines_take() {
     local k
-    pass_an_hour && within "$very_generous" was_told "the upgrade to $version is done: 3 of 3" ||
+    pass_an_hour &&
+        within "$very_generous" was_told "the upgrade to $version is done: 3 of 3" ||
         because "$(cat "$run/alerts"; inside sh -c 'node-agent status; initctl logs -n 30 node-agent')" || return
     all_run_k3s "$1" || return
-    for k in 1 2 3; do within "$generous" appliance exec "$k" grep -qx "VERSION_ID=$version" /etc/os-release || return; done
-    for k in 1 2; do (($(started_at 3 "$1") < $(started_at "$k" "$1"))) || because "node$k has taken k3s before the server" || return; done
+    for k in 1 2 3; do
+        within "$generous" appliance exec "$k" grep -qx "VERSION_ID=$version" /etc/os-release || return
+    done
+    for k in 1 2; do
+        (($(started_at 3 "$1") < $(started_at "$k" "$1"))) || because "node$k has taken k3s before the server" || return
+    done
 }
 
 first_release() {
@@ -94,7 +112,8 @@ first_release() {
     sed -n '6{s/^signature //p;q}' "$channel/$file" | base64 -d >"$run/signature" || return
     openssl pkeyutl -verify -rawin -pubin -inkey "$channel/r1-upgrade.pub" -in "$run/manifest" -sigfile "$run/signature" || return
     xz -dc "$channel"/r1-*.img.xz | dd of="$run/image" bs=1M iflag=fullblock conv=sparse status=none || return
-    mtype -i "$run/image@@513M" ::node.yaml | sed "s|auth_key: *\$|auth_key: $(openssl rand -base64 32)|" >"$run/node.yaml" || return
+    mtype -i "$run/image@@513M" ::node.yaml |
+        sed "s|auth_key: *\$|auth_key: $(openssl rand -base64 32)|" >"$run/node.yaml" || return
     has "$(<"$run/node.yaml")" "channel: \"$APPLIANCE_CHANNEL\"" || return
     "$LAB_BIN/node-agent" config "$run/node.yaml"
 }
@@ -130,7 +149,8 @@ copies_the_init() {
     printf '%s\n' 'FROM scratch' "COPY --from=$image /clusteros-init /init" 'COPY busybox /' 'ENTRYPOINT ["/init", "--"]' >"$run/context/Dockerfile"
     docker build --tag app "$run/context" || return
     # shellcheck disable=SC2016 # the container's shell expands it
-    [ "$(docker run --rm --network none app /busybox sh -c 'echo $PPID; exit 7'; echo $?)" = $'1\n7' ] && engine_stop
+    [ "$(docker run --rm --network none app /busybox sh -c 'echo $PPID; exit 7'; echo $?)" = $'1\n7' ] &&
+        engine_stop
 }
 another_key() {
     stable_is v1.36.4+k3s1 || return

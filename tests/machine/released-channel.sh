@@ -24,7 +24,12 @@ by_ssh() {
 by_new_key() { by_ssh b "$@" </dev/null; }
 # `prints K TEXT COMMAND...` succeeds if COMMAND on machine K prints TEXT. Otherwise it pauses before it fails, because
 # each command is expensive on an emulated machine.
-prints() { [[ $(by_new_key "$1" "${@:3}") == *"$2"* ]] || ! sleep 5; }
+prints() {
+    if [[ $(by_new_key "$1" "${@:3}") != *"$2"* ]]; then
+        sleep 5
+        return 1
+    fi
+}
 # The wait ends before the next survey of an idle cluster, and before a turn times out.
 awaits() { within 1200 prints "$@" || because "node$1 does not say \"$2\": $(by_new_key "$1" "${@:3}")"; }
 runs() { awaits "$1" "system     $2"$'\n' node-agent status; }
@@ -33,7 +38,7 @@ ledger=/var/lib/cluster-os/upgrade-ledger.json
 # `share KEY K SERIAL [SETTING]` applies a cluster.yaml on machine K, and waits until the other machine has it. KEY
 # signs the file, which lets KEY and the key b log in.
 share() {
-    local said
+    local said other_machine=$((3 - $2))
     cat >"$run/cluster.yaml" <<END
 login: {ssh_authorized_keys: [$(sort -u "$run"/{"$1",b}.pub | paste -sd ,)]}
 firewall: {allow: [22, 8443]}
@@ -45,9 +50,14 @@ END
         because "$said" || return
     [[ $said != *'on trial'* ]] || awaits "$2" confirmed, node-agent config confirm || return
     # Up to 0.4.0, the log says "in force".
-    awaits $((3 - $2)) cluster.yaml "initctl logs node-agent | grep -E 'cluster.yaml $3-.* is (applied|in force)'"
+    awaits "$other_machine" cluster.yaml "initctl logs node-agent | grep -E 'cluster.yaml $3-.* is (applied|in force)'"
 }
-publish() { cp "$run/$1.upgrade" "$run/node0/web/release.upgrade" && "$repo/images/channel" "$run/node0/web" release.upgrade; }
+
+publish() {
+    cp "$run/$1.upgrade" "$run/node0/web/release.upgrade" &&
+        "$repo/images/channel" "$run/node0/web" release.upgrade
+}
+
 # `probe K PORT` prints what the router sees of that port, on which nothing listens. The firewall drops without an answer.
 probe() {
     local said status=0

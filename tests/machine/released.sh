@@ -21,8 +21,8 @@ panic='rdinit=/none panic=1'
 
 images() {
     build_released "$release" || return
-    # PID 1 passes the variable on, and the unit `identity` refuses it.
     build panicking 1 "$panic" || return
+    # PID 1 passes the variable on, and the unit `identity` refuses it.
     build unhealthy 2 SERF_BIND_PORT=none || return
     build good 3 || return
     build broken 4 "$panic"
@@ -64,7 +64,8 @@ boots() {
     offer "$1" || return
     inside node-agent upgrade "$url" || return
     inside sh -c 'initctl reboot &' || return
-    within "$very_generous" has_started $((started + $2)) && within "$generous" status_has "system     $3" ||
+    within "$very_generous" has_started $((started + $2)) &&
+        within "$generous" status_has "system     $3" ||
         because "the status lacks \"$3\": $(inside node-agent status)" || return
     is_same
 }

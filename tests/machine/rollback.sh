@@ -18,7 +18,8 @@ old=$(version_of 0 "$release") new=$(version_of 1)
 identity() { inside sha256sum /var/lib/cluster-os/{identity.json,keyring}; }
 # `runs VERSION` checks that the same node runs this image, and has marked it good.
 runs() {
-    within "$generous" status_has "system     $1"$'\n' || because "it does not keep $1: $(inside node-agent status)" || return
+    within "$generous" status_has "system     $1"$'\n' ||
+        because "it does not keep $1: $(inside node-agent status)" || return
     [ "$(identity)" = "$before" ] || because "it is another node"
 }
 # `reboots_by COMMAND` waits until the units start again.
@@ -29,7 +30,9 @@ reboots_by() {
     within "$very_generous" has_started $((started + 1)) || because "it does not reboot: $(inside cat /run/said)"
 }
 # `configure [LINE]` replaces the line kernel_arguments of node.yaml.
-configure() { inside sh -c "{ grep -v ^kernel_arguments /etc/cluster-os/node.yaml; echo '${1:-}'; } | node-agent config apply -"; }
+configure() {
+    inside sh -c "{ grep -v ^kernel_arguments /etc/cluster-os/node.yaml; echo '${1:-}'; } | node-agent config apply -"
+}
 
 first_disk() { if [ -n "$release" ]; then build_released "$release"; else first; fi; }
 upgrades() {
@@ -78,7 +81,10 @@ menu() {
 # An image of 0.1.0 does not know the key kernel_arguments, which node.yaml has at this point.
 refuses_later_key() { has "$(inside node-agent rollback)" "$old refuses node.yaml" kernel_arguments; }
 # `in_units COMMAND` changes units.d of the partition config.
-in_units() { inside sh -c "mount -t vfat /dev/config /media && (cd /media/units.d && $1) && umount /media && initctl reload"; }
+in_units() {
+    inside sh -c "mount -t vfat /dev/config /media && (cd /media/units.d && $1) && umount /media && initctl reload"
+}
+
 # No image of 0.1.0 has the unit ssd-trim.
 refuses_unit() {
     configure || return

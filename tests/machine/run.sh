@@ -76,7 +76,8 @@ cluster() {
     said=$(APPLIANCE_WORDS=-b appliance 2 2>&1) || because "no cluster: $(tail -n 1 <<<"$said")" || return
     echo "$said"
     grep -qx '2 of 2 pings' <<<"$said" || because "no table: $said" || return
-    [ "$(appliance exec node2 hostname)" = node2 ] || because "node2 is not there: $(appliance exec node2 hostname 2>&1)" || return
+    [ "$(appliance exec node2 hostname)" = node2 ] ||
+        because "node2 is not there: $(appliance exec node2 hostname 2>&1)" || return
     ! appliance 1 2>"$checks/said" || because "it boots machines beside those that are on" || return
     grep -q 'run stop$' "$checks/said" || because "with machines on it says: $(<"$checks/said")"
 }
@@ -99,20 +100,24 @@ answers() { guest "$1" 5 true; }
 booted() {
     local k began=$SECONDS
     for k in 1 2; do
-        within "$generous" answers "$k" || because "machine $k has no shell yet; its console ends: $(tail -n 5 "$(console "$k")")" || return
+        within "$generous" answers "$k" ||
+            because "machine $k has no shell yet; its console ends: $(tail -n 5 "$(console "$k")")" || return
     done
     guest 1 20 'uname -r; cat /proc/uptime'
-    [ "$(guest 1 20 'readlink /proc/1/exe')" = /usr/bin/clusteros-init ] || because "PID 1 is $(guest 1 20 'readlink /proc/1/exe')" || return
+    [ "$(guest 1 20 'readlink /proc/1/exe')" = /usr/bin/clusteros-init ] ||
+        because "PID 1 is $(guest 1 20 'readlink /proc/1/exe')" || return
     echo "both answer after $((SECONDS - began)) s"
 }
 
 settled() {
-    guest "$1" 10 'initctl status --json' | jq -e '[.units[] | select(.state != "off" and .state != "skipped")] | length >= 5 and all(.state == "up" or .state == "done")'
+    guest "$1" 10 'initctl status --json' |
+        jq -e '[.units[] | select(.state != "off" and .state != "skipped")] | length >= 5 and all(.state == "up" or .state == "done")'
 }
 all_up() {
     local k
     for k in 1 2; do
-        within "$generous" settled "$k" || because "units of machine $k: $(guest "$k" 10 'initctl status' | tail -n +2 | tr '\n' ';')" || return
+        within "$generous" settled "$k" ||
+            because "units of machine $k: $(guest "$k" 10 'initctl status' | tail -n +2 | tr '\n' ';')" || return
         guest "$k" 10 'initctl status'
     done
 }
@@ -121,7 +126,8 @@ kernel_wg0() {
     local k
     for k in 1 2; do
         guest "$k" 10 'ip -d link show wg0; cat /sys/class/net/wg0/uevent'
-        guest "$k" 10 'grep -q DEVTYPE=wireguard /sys/class/net/wg0/uevent' || because "wg0 of machine $k is not the kernel's" || return
+        guest "$k" 10 'grep -q DEVTYPE=wireguard /sys/class/net/wg0/uevent' ||
+            because "wg0 of machine $k is not the kernel's" || return
     done
 }
 
@@ -131,7 +137,8 @@ knows_other() { guest "$1" 120 'node-agent status --json' | jq -e '.gossip.alive
 gossip() {
     local k
     for k in 1 2; do
-        within "$generous" knows_other "$k" || because "machine $k sees: $(guest "$k" 120 'node-agent status')" || return
+        within "$generous" knows_other "$k" ||
+            because "machine $k sees: $(guest "$k" 120 'node-agent status')" || return
         guest "$k" 5 'pidof gossipd && ! pidof serf' ||
             because "gossip of machine $k is not gossipd: $(guest "$k" 10 'initctl status gossip')" || return
     done
@@ -141,17 +148,21 @@ has_peer() { [ "$(guest "$1" 10 'wg show wg0 peers')" = "$(key "$(other "$1")")"
 tunnel() {
     local k target dump
     for k in 1 2; do
-        within "$generous" has_peer "$k" || because "machine $k has not the other's key as its peer: $(guest "$k" 10 'wg show wg0')" || return
+        within "$generous" has_peer "$k" ||
+            because "machine $k has not the other's key as its peer: $(guest "$k" 10 'wg show wg0')" || return
         target=$(address "$(other "$k")")
         [ -n "$target" ] || because "machine $(other "$k") has no address on wg0" || return
-        guest "$k" 30 "n=0; until ping -c 1 -W 2 $target; do n=\$((n + 1)); [ \$n -lt 10 ] || exit 1; done" || because "machine $k gets no answer from $target" || return
+        guest "$k" 30 "n=0; until ping -c 1 -W 2 $target; do n=\$((n + 1)); [ \$n -lt 10 ] || exit 1; done" ||
+            because "machine $k gets no answer from $target" || return
     done
     for k in 1 2; do
         dump=$(guest "$k" 10 'wg show wg0 dump' | tail -n +2)
         echo "$dump"
-        [ "$(cut -f1 <<<"$dump")" = "$(key "$(other "$k")")" ] || because "wg show on machine $k has another key" || return
+        [ "$(cut -f1 <<<"$dump")" = "$(key "$(other "$k")")" ] ||
+            because "wg show on machine $k has another key" || return
         # Columns 5 to 7 are the time of the last handshake, the bytes received and the bytes sent.
-        [ "$(awk '$5 > 0 && $6 > 0 && $7 > 0' <<<"$dump" | wc -l)" = 1 ] || because "wg show on machine $k: no handshake or no bytes: $dump" || return
+        [ "$(awk '$5 > 0 && $6 > 0 && $7 > 0' <<<"$dump" | wc -l)" = 1 ] ||
+            because "wg show on machine $k: no handshake or no bytes: $dump" || return
     done
 }
 
@@ -160,7 +171,8 @@ clock_jumps() {
     local to
     for to in '1970-01-01 00:01:00' '2100-01-01 00:00:00'; do
         guest 1 10 "date -s '$to'" || because "the clock does not go to $to" || return
-        guest 1 40 'initctl restart gossip --wait=30' || because "at $to gossip is not up again: $(guest 1 10 'initctl status gossip')" || return
+        guest 1 40 'initctl restart gossip --wait=30' ||
+            because "at $to gossip is not up again: $(guest 1 10 'initctl status gossip')" || return
         guest 1 10 'killall -9 gossipd'
         # This wait, and that of `power_off`, is shorter than PID 1's timers.
         within 30 settled 1 || because "at $to: $(guest 1 10 'initctl status' | tail -n +2 | tr '\n' ';')" || return
@@ -178,12 +190,15 @@ is_off() { [ -e "$run/node$1/exit" ]; }
 # `power_off K SIGNAL` sends SIGNAL to PID 1 of machine K, and checks that the machine powers off cleanly.
 power_off() {
     # This tmpfs stands in for a disk: PID 1 recognises a disk mount only by the name of its source.
-    guest "$1" 10 'mkdir -p "/mnt/a disk" && mount -t tmpfs /dev/disk "/mnt/a disk"' || because "no disk can be mounted" || return
+    guest "$1" 10 'mkdir -p "/mnt/a disk" && mount -t tmpfs /dev/disk "/mnt/a disk"' ||
+        because "no disk can be mounted" || return
     guest "$1" 1 "kill -$2 1" >/dev/null || true
-    within 30 is_off "$1" || because "machine $1 is still on after 30 s; its console ends: $(tail -n 5 "$(console "$1")")" || return
+    within 30 is_off "$1" ||
+        because "machine $1 is still on after 30 s; its console ends: $(tail -n 5 "$(console "$1")")" || return
     tail -n 5 "$(console "$1")"
     [ "$(cat "$run/node$1/exit")" = 0 ] || because "QEMU ended with $(cat "$run/node$1/exit")" || return
-    ! grep -E 'unable to (make|unmount) ' "$(console "$1")" || because "a disk stayed: $(grep -E -m 1 'unable to (make|unmount) ' "$(console "$1")")" || return
+    ! grep -E 'unable to (make|unmount) ' "$(console "$1")" ||
+        because "a disk stayed: $(grep -E -m 1 'unable to (make|unmount) ' "$(console "$1")")" || return
     grep -q 'Power down' "$(console "$1")" || because "the kernel did not power down: $(tail -n 1 "$(console "$1")")"
 }
 

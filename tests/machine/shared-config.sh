@@ -26,12 +26,17 @@ yaml() {
 }
 # `signed KEY K FILE` prints FILE with the signature of KEY, for the state of machine K.
 signed() {
-    cat "$3" && by_ssh b "$2" node-agent config statement - <"$3" | ssh-keygen -q -Y sign -n clusteros-config -f "$run/$1"
+    cat "$3" &&
+        by_ssh b "$2" node-agent config statement - <"$3" | ssh-keygen -q -Y sign -n clusteros-config -f "$run/$1"
 }
 # `all_have SERIAL COUNT` succeeds if node1 shows COUNT machines with this version in force.
 all_have() { [ "$(inside node-agent nodes | grep -cE "^node.* $1-[0-9a-f]{6}$")" = "$2" ]; }
 confirms() { has "$(by_ssh b "$1" node-agent config confirm </dev/null)" 'confirmed, and stored'; }
-stored_keys() { by_ssh b "$1" 'mount -t vfat /dev/config /mnt && node-agent config /mnt/node.yaml --ssh-keys; umount /mnt' </dev/null; }
+
+stored_keys() {
+    by_ssh b "$1" 'mount -t vfat /dev/config /mnt && node-agent config /mnt/node.yaml --ssh-keys; umount /mnt' </dev/null
+}
+
 has_stored_only_b() { [ "$(stored_keys "$1")" = "$(<"$run/b.pub")" ]; }
 
 start() {
@@ -64,7 +69,9 @@ first_key_goes() {
     has "$(by_ssh b 2 node-agent config apply --all - --timeout 900 <"$run/signed.yaml")" 'on trial' || return
     confirms 2 || return
     within 900 all_have 2 2 || because "$(inside node-agent nodes)" || return
-    is_denied a 1 && is_denied a 2 || because "the first key still works" || return
+    is_denied a 1 &&
+        is_denied a 2 ||
+        because "the first key still works" || return
     has "$(inside node-agent nodes)" 'may still work on node3' || return
     within "$generous" has_stored_only_b 1 || because "node.yaml has: $(stored_keys 1)"
 }
@@ -83,7 +90,9 @@ absent_one_follows() {
     APPLIANCE_CONFIG=$(yaml a) appliance 3 || return
     within 900 all_have 2 3 || because "$(inside node-agent nodes)" || return
     for k in 1 2 3; do
-        within "$generous" opens b "$k" && is_denied a "$k" || because "node$k has the wrong keys" || return
+        within "$generous" opens b "$k" &&
+            is_denied a "$k" ||
+            because "node$k has the wrong keys" || return
         within "$generous" has_stored_only_b "$k" || because "node.yaml of node$k has: $(stored_keys "$k")" || return
     done
     [[ $(inside node-agent nodes) != *'SSH key'* ]] || because "$(inside node-agent nodes)"

@@ -39,6 +39,9 @@ warns_of_edits() {
     has "$said" 'a reboot forgets' /etc/cluster-os/other 'exit 7' || return
     # One session does not use up the warning of another.
     has "$(with_key openssh-key true </dev/null)" /etc/cluster-os/other || return
-    ! said=$(copy_id unkept) && has "$said" 'unable to keep the key' || because "ssh-copy-id pretends: $said" || return
-    inside sh -c "sed -i /copied-unkept/d /root/.ssh/authorized_keys; cp /run/copy $copy; rm $unit /etc/cluster-os/other" && within 120 has_no_edit
+    ! said=$(copy_id unkept) &&
+        has "$said" 'unable to keep the key' ||
+        because "ssh-copy-id pretends: $said" || return
+    inside sh -c "sed -i /copied-unkept/d /root/.ssh/authorized_keys; cp /run/copy $copy; rm $unit /etc/cluster-os/other" &&
+        within 120 has_no_edit
 }

@@ -24,7 +24,11 @@ builds_on() { at_home env SOURCE_DATE_EPOCH=$((1798761600 + $1 * 86400)) "${@:2}
 builds() { take_own "$1" && builds_on "$3" APPLIANCE_IMAGE="$run/$2"; }
 
 # Waits for the next boot.
-boots() { within "$generous" has_started $((++boot_count)) || because "it does not boot: $(tail -n 5 "$run/node1/console.log")"; }
+boots() {
+    within "$generous" has_started $((++boot_count)) ||
+        because "it does not boot: $(tail -n 5 "$run/node1/console.log")"
+}
+
 reboots() { inside sh -c 'initctl reboot &'; }
 
 # `runs DAY` waits until the machine has marked that image good.
@@ -35,7 +39,11 @@ runs() {
 }
 
 # `says_of FILE TEXT` checks why the machine refuses that file. It verifies the signature before the version.
-says_of() { ln -f "$1" "$web/tried.upgrade" && has "$(inside node-agent upgrade "${url%/*}/tried.upgrade")" "$2"; }
+says_of() {
+    ln -f "$1" "$web/tried.upgrade" &&
+        has "$(inside node-agent upgrade "${url%/*}/tried.upgrade")" "$2"
+}
+
 # A refusal for the same version shows that the signature was accepted.
 trusts() { says_of "$1" 'the same as'; }
 distrusts() { says_of "$1" 'signature is not of'; }
@@ -86,7 +94,9 @@ drops_the_old_key() {
 
 give_the_key() { read_guide channel 'Make a channel' && type_own upgrade.pub in_lan; }
 # `on_partition SCRIPT` runs SCRIPT in the partition config.
-on_partition() { inside sh -c "mount -t vfat /dev/config /media && trap 'umount /media' EXIT && (cd /media && $1)"; }
+on_partition() {
+    inside sh -c "mount -t vfat /dev/config /media && trap 'umount /media' EXIT && (cd /media && $1)"
+}
 
 a_failed_write_is_reported() {
     on_partition '! cat /dev/zero >full' || return
@@ -194,7 +204,8 @@ accepts_a_failing_image() {
     has "$(in_lan ssh root@10.99.0.1 "$typed" 2>&1 </dev/null)" "$(version_of 3) is installed" || return
     reboots || return
     boots || return
-    within "$generous" slowly is_held_by vault || because "the trial ignores the unit: $(inside initctl logs upgrade)" || return
+    within "$generous" slowly is_held_by vault ||
+        because "the trial ignores the unit: $(inside initctl logs upgrade)" || return
 
     inside rm "$baseline" || return
     runs 3 || return

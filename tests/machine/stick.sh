@@ -16,6 +16,7 @@ APPLIANCE_KERNEL=linux-image-amd64
 export MTOOLS_SKIP_CHECK=1
 
 stick=(-drive "if=none,id=stick,format=raw,file=$run/stick" -device 'usb-storage,id=port,drive=stick,removable=on')
+# The same stick, as the first device in the boot order.
 first_stick=("${stick[@]:0:3}" "${stick[3]},bootindex=1")
 sata=(-drive "if=none,id=disk,format=raw,file=$run/laptop" -device 'ide-hd,drive=disk,model=Old SSD,bootindex=2')
 # The disk announces several controllers, so Linux also lists a hidden path to it.
@@ -32,9 +33,15 @@ is_untouched() { cmp "$1" "$1.before" || because "${1##*/} has changed"; }
 new_stick() { cp --sparse=always "$run/image" "$run/stick" && truncate -s 1000MB "$run/stick"; }
 # `settings INSTALL [LINE...]` prints a node.yaml.
 settings() { printf '%s\n' "cluster: {auth_key: $key}" '# Write erase for a used disk, küche.' "install: $1" "${@:2}"; }
+# Converts its input to UTF-16 with a byte order mark and CRLF.
 as_notepad() { printf '\xff\xfe' && sed 's/$/\r/' | iconv -f UTF-8 -t UTF-16LE; }
 save() { settings "$@" | as_notepad | mcopy -D o -i "$run/stick@@513M" - ::node.yaml; }
-stick_has() { mtype -i "$run/stick@@513M" ::node.yaml | cmp - <(settings "$@" | as_notepad) || because "the stick lacks 'install: $1', or has other changes"; }
+
+stick_has() {
+    mtype -i "$run/stick@@513M" ::node.yaml | cmp - <(settings "$@" | as_notepad) ||
+        because "the stick lacks 'install: $1', or has other changes"
+}
+
 ssh_options=(-F /dev/null -i "$run/owner" -o UserKnownHostsFile=/dev/null -o StrictHostKeyChecking=no -o BatchMode=yes -o LogLevel=error)
 
 # The image lacks the driver of one SCSI controller.
@@ -62,7 +69,8 @@ waits() {
 # Prints the text memory of the graphics card. QEMU may not have written the new copy yet.
 monitor_text() {
     echo "pmemsave 0xb8000 32768 \"$run/vga\"" >"$run/buttons2.in" &&
-        python3 -c 'import sys; print(open(sys.argv[1], "rb").read()[::2].decode("ascii", "replace"))' "$run/vga" | tr -d '\0'
+        python3 -c 'import sys; print(open(sys.argv[1], "rb").read()[::2].decode("ascii", "replace"))' "$run/vga" |
+        tr -d '\0'
 }
 monitor_has() { has "$(monitor_text)" "$@"; }
 counts_down() {
@@ -97,7 +105,9 @@ installs() {
     gets_to_show 1 '/dev/nvme0n1 (QEMU NVMe Ctrl, 2.1 GB)' 'nobody can log in' 'needs expect or bootstrap' || return
 
     # On a busy host, the screen and this script notice the countdown some seconds late.
-    within "$generous" has_lost_its_table && ((SECONDS - began >= 25)) || because "the disk is erased after $((SECONDS - began)) s" || return
+    within "$generous" has_lost_its_table &&
+        ((SECONDS - began >= 25)) ||
+        because "the disk is erased after $((SECONDS - began)) s" || return
     gets_to_show 1 'is erasing a disk' 'take the stick out' || return
     ! has_shown 1 'the firmware refuses' || return
     press_the_button 1

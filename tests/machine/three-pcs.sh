@@ -83,7 +83,8 @@ edits_the_file() {
         s/^(install:) .*/\1 erase/; s/^(  allow:) .*/\1 [22, 80]/; s/^(  auth_key:) $/\1 PASTE-THE-CLUSTER-KEY/
         s/^(  ssh_authorized_keys:) $/\1 PASTE-YOUR-SSH-KEY/' >"$run/edited" || return
     # shellcheck disable=SC2016 # the backquotes are Markdown
-    sed -E 's/ *#.*//; s/ +$//; /^$/d' "$run/edited" | diff - <(sed -n '/```yaml/,/```$/{/```/d; s/^   //p}' "$page") || return
+    sed -E 's/ *#.*//; s/ +$//; /^$/d' "$run/edited" |
+        diff - <(sed -n '/```yaml/,/```$/{/```/d; s/^   //p}' "$page") || return
 
     password=$(openssl rand -base64 24) || return
     sed -i -E 's/^#(alerts|  url|backup|  to|  password):/\1:/' "$run/edited" || return
@@ -116,6 +117,7 @@ has_used_disks() {
     local k
     for k in 1 2 3; do
         truncate -s 8G "$run/disk$k" || return
+        # One partition of type 7, NTFS, fills the disk.
         echo ,,7 | sfdisk --quiet "$run/disk$k" || return
     done
     install_uefi 2 -drive "if=none,id=disk,format=raw,file=$run/disk2" -device "${controllers[2]},drive=disk"
@@ -129,7 +131,8 @@ a_mistake_erases_nothing() {
     has_used_disks || return
     old_table=$(sfdisk --dump "$run/disk1") || return
     save_the_stick || return
-    echo 'disks: {/mnt/media: {lable: media}}' | cat "$run/node.yaml" - | mcopy -D o -i "$run/stick1@@513M" - ::node.yaml || return
+    echo 'disks: {/mnt/media: {lable: media}}' | cat "$run/node.yaml" - |
+        mcopy -D o -i "$run/stick1@@513M" - ::node.yaml || return
     switch_on 1 stick || return
     gets_to_show 1 'install has no effect' || return
     gets_to_show 1 'screen is up' || return
@@ -161,7 +164,9 @@ installs() {
     local k
     switch_on 1 stick -set drive.disk.throttling.iops-write=20 || return
     within "$very_generous" has_lost_its_table || return
-    ! has_shown 1 'the machine reboots now' && pull_the_plug 1 || because "the power has not failed in time" || return
+    ! has_shown 1 'the machine reboots now' &&
+        pull_the_plug 1 ||
+        because "the power has not failed in time" || return
     for k in 1 2 3; do switch_on "$k" stick; done
     choose_the_stick_once 2 || return
     for k in 1 2 3; do gets_to_show "$k" 'take the stick out' || return; done
@@ -187,7 +192,8 @@ are_healthy() {
 run_one_k3s() {
     local k
     for k in 1 2 3; do
-        within "$very_generous" slowly on_pc "$k" systemctl is-active k3s || because "$(on_pc "$k" 'node-agent status; initctl status')" || return
+        within "$very_generous" slowly on_pc "$k" systemctl is-active k3s ||
+            because "$(on_pc "$k" 'node-agent status; initctl status')" || return
         has "$(on_pc "$k" k3s --version)" v1.36.2+k3s1 || return
         on_pc "$k" cat /var/lib/rancher/k3s/server/tls/server-ca.crt >>"$run/authorities" || return
     done
@@ -203,7 +209,8 @@ back_up() {
     for k in 1 2 3; do
         on_pc "$k" 'timeout 300 node-agent backup now && node-agent backup list' | grep 'complete.*etcd' || return
         RESTIC_PASSWORD=$password restic --no-cache --repo "$run/backups/$(on_pc "$k" hostname)" dump latest \
-            --path /var/lib/cluster-os/backup/settings /var/lib/cluster-os/backup/settings/node.yaml | grep -qF "$key" || return
+            --path /var/lib/cluster-os/backup/settings /var/lib/cluster-os/backup/settings/node.yaml |
+            grep -qF "$key" || return
     done
 }
 # The key `install` stays in the file, and must do nothing on the disk.

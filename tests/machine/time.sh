@@ -21,7 +21,11 @@ while True:
 # `is_ahead SECONDS COMMAND...` succeeds if COMMAND on node1 prints the host's time plus SECONDS, give or take 8 s.
 is_ahead() {
     local before=$EPOCHSECONDS shown
-    shown=$(inside "${@:2}") && ((shown - $1 >= before - 8 && shown - $1 <= EPOCHSECONDS + 8)) && return
+    if shown=$(inside "${@:2}"); then
+        local earliest=$((before + $1 - 8)) latest=$((EPOCHSECONDS + $1 + 8))
+        if ((earliest <= shown && shown <= latest)); then return 0; fi
+    fi
+
     # Each command is expensive on an emulated machine.
     sleep 1
     return 1
@@ -29,7 +33,9 @@ is_ahead() {
 # `gets_ahead SECONDS` waits until the clock and the hardware clock of node1 are that far ahead of the host.
 gets_ahead() {
     # The manual promises a minute. After five, the machine would ask its time servers anyway.
-    within 150 is_ahead "$1" date +%s && within 60 is_ahead "$1" cat /sys/class/rtc/rtc0/since_epoch && return
+    within 150 is_ahead "$1" date +%s &&
+        within 60 is_ahead "$1" cat /sys/class/rtc/rtc0/since_epoch &&
+        return
     because "the time is not $(date -ud "$1 seconds"): $(inside sh -c 'date; hwclock; chronyc -n sources; initctl logs -n 9 time')"
 }
 # `network SECTION` replaces that section, which is the last in the node.yaml of node1.

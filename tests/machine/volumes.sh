@@ -142,7 +142,8 @@ has_boots() { [ "$(sort -u "$run/export/boots" 2>/dev/null | wc -l)" = "$1" ]; }
 # `has_written NUMBER` checks that the pod has run in so many boots, and that each kept volume has all of them.
 has_written() {
     local file
-    within "$very_generous" has_boots "$1" || because "the pod does not run: $(inside tail -n 5 /var/log/kubelet.log)" || return
+    within "$very_generous" has_boots "$1" ||
+        because "the pod does not run: $(inside tail -n 5 /var/log/kubelet.log)" || return
     for file in /mnt/data/boots /opt/parts/data/boots; do
         [ "$(inside cat "$file")" = "$(<"$run/export/boots")" ] || because "$file has: $(inside cat "$file")" || return
     done
@@ -150,7 +151,8 @@ has_written() {
 names_memory() {
     within "$generous" status_has 'the pod writer-node1 writes to /storage, which is in memory' || return
     finds 'which is in memory' || return
-    [ "$(inside node-agent status | grep -o 'writes to [^,]*')" = 'writes to /storage' ] || because "$(inside node-agent status)"
+    [ "$(inside node-agent status | grep -o 'writes to [^,]*')" = 'writes to /storage' ] ||
+        because "$(inside node-agent status)"
 }
 limits_bandwidth() {
     [ "$(inside ip -o link | grep -c 'qdisc tbf')" = 2 ] || because "the links are: $(inside ip -o link)"
