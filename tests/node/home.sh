@@ -49,7 +49,10 @@ enter_namespaces() {
     trap '[ ! -d "$cgroup" ] || within 10 find "$cgroup" -type d -delete; rm -rf --one-file-system "$scratch" "$checks"' EXIT
 
     CHECKS='*' check debian "$2"
-    [ "$failed" = 0 ] || summary || exit
+    if [ "$failed" != 0 ]; then
+        summary
+        exit
+    fi
     "${isolated[@]}" "$0" inside
     exit
 }
@@ -73,8 +76,14 @@ network() {
 
 on_laptop() { on_host laptop runuser -u me -- env -C /home/me "$@"; }
 # Runs `timeout ARGUMENT...` on the laptop, in a pseudo-terminal.
-on_terminal() { on_laptop SHELL=/bin/bash TERM=xterm script -qec "$(printf '%q ' "$1" --foreground "${@:2}")" /dev/null; }
-reaches() { within "$generous" on_laptop ssh -o ConnectTimeout=5 "root@$1.mesh" true || because "the laptop does not reach $1"; }
+on_terminal() {
+    on_laptop SHELL=/bin/bash TERM=xterm script -qec "$(printf '%q ' "$1" --foreground "${@:2}")" /dev/null
+}
+
+reaches() {
+    within "$generous" on_laptop ssh -o ConnectTimeout=5 "root@$1.mesh" true || because "the laptop does not reach $1"
+}
+
 # `has_nodes NAME COUNT` succeeds if that host sees COUNT healthy nodes.
 has_nodes() { [ "$(on_host "$1" node-agent nodes | grep -c '^[a-z0-9]* *healthy ')" = "$2" ]; }
 

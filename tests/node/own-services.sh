@@ -62,7 +62,8 @@ change_to_the_package() {
     on_host pc rm /etc/systemd/system/{GOSSIP,AGENT,WG0}.service /usr/local/bin/{node-agent,gossipd} || return
 
     connects || return
-    within "$generous" on_host pc node-agent status --check || because "pc is not healthy: $(on_host pc node-agent status)" || return
+    within "$generous" on_host pc node-agent status --check ||
+        because "pc is not healthy: $(on_host pc node-agent status)" || return
     for service in clusteros-{wg0,gossip,node}; do
         on_host pc systemctl is-active "$service" || because "$service does not run" || return
     done

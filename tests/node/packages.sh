@@ -105,7 +105,8 @@ become_a_cluster() {
     install_node a || return
     install_node b || return
 
-    on_host a sh -c '! systemctl is-failed "clusteros-*"' || because "a service failed before the machine was a node" || return
+    on_host a sh -c '! systemctl is-failed "clusteros-*"' ||
+        because "a service failed before the machine was a node" || return
     on_host a ls /etc/ufw/applications.d/clusteros-node /usr/lib/firewalld/services/clusteros-node.xml || return
 
     key=$(jq -r '.[0]' "$earlier/keyring")
@@ -119,22 +120,27 @@ become_a_cluster() {
     healthy b
 }
 # Prints the pid of the userspace WireGuard process on machine b, or 0 if b uses the kernel's WireGuard.
-carrier() { on_host b systemctl show --property MainPID --value clusteros-wg0; }
+wireguard_pid() { on_host b systemctl show --property MainPID --value clusteros-wg0; }
 answers() { grep -c 'bytes from' "$scratch/a/root/pings"; }
 more_answers() { [ "$(answers)" -gt "$1" ]; }
 keep_the_tunnels() {
     local before ping status=0 last
-    before=$(carrier) || return
+    before=$(wireguard_pid) || return
     ping=$(on_host a sh -c 'ping -i 0.1 b.mesh >/root/pings 2>&1 & echo $!')
     # Waits for the first replies, upgrades b, and waits for one more reply. The waits from here on end before WireGuard
     # would renew a lost session.
-    { within "$generous" more_answers 2 && install_node b && within "$generous" healthy b && within 10 more_answers "$(answers)"; } || status=1
+    {
+        within "$generous" more_answers 2 &&
+            install_node b &&
+            within "$generous" healthy b &&
+            within 10 more_answers "$(answers)"
+    } || status=1
     on_host a sh -c "kill $ping"
     [ "$status" = 0 ] || because "the node is not back after an upgrade: $(on_host b node-agent status)" || return
     # ping numbers its packets from 1, so without loss the last sequence number equals the number of replies.
     last=$(sed -n 's/.*icmp_seq=\([0-9]*\).*/\1/p' "$scratch/a/root/pings" | tail -n 1)
     [ "$(answers)" = "$last" ] || because "an upgrade lost $((last - $(answers))) of $last pings" || return
-    [ "$(carrier)" = "$before" ] || because "an upgrade ended wg0" || return
+    [ "$(wireguard_pid)" = "$before" ] || because "an upgrade ended wg0" || return
     within 60 reach || because "the nodes do not reach each other after an upgrade: $(on_host b node-agent status)"
 }
 come_back() {
@@ -160,7 +166,9 @@ go_on_with_earlier_files() {
     mkdir -p "$disk/etc/cluster-os" "$disk/var/lib/cluster-os"
     install -m 600 "$earlier/node.yaml" "$disk/etc/cluster-os/"
     install -m 600 "$earlier"/{address.json,clock,identity.json,keyring} "$disk/var/lib/cluster-os/"
-    install_node b && within 60 reach || because "the nodes do not reach each other: $(on_host b node-agent status)" || return
+    install_node b &&
+        within 60 reach ||
+        because "the nodes do not reach each other: $(on_host b node-agent status)" || return
     on_host b node-agent info --json >"$scratch/info" || return
     jq -es '.[0].node_id == .[1].node_id and .[0].address == .[1].address' "$earlier/address.json" "$scratch/info" ||
         because "it has another identity or address: $(on_host b node-agent info)"
@@ -168,7 +176,8 @@ go_on_with_earlier_files() {
 run_the_examples() {
     on_host a sh -c 'dpkg --install /root/clusteros-init_*.deb' || return
     mkdir -p "$scratch/a/root/checkout/tests/init"
-    cp "$repo/README.md" "$scratch/a/root/checkout/" && cp "$repo/tests/init/readme.sh" "$scratch/a/root/checkout/tests/init/"
+    cp "$repo/README.md" "$scratch/a/root/checkout/" &&
+        cp "$repo/tests/init/readme.sh" "$scratch/a/root/checkout/tests/init/"
     on_host a /root/checkout/tests/init/readme.sh /usr/bin || return
     on_host a initctl check /usr/share/doc/clusteros-node/examples/units.toml
 }

@@ -36,17 +36,25 @@ is_systemd() { [ "$supervisor" = systemd ]; }
 # `new_host NAME NUMBER` boots a host that is no node yet.
 new_host() {
     local program=clusteros-init
-    ! is_systemd || program=''
+    if is_systemd; then program=''; fi
     boot "$1" home "192.168.1.$((first_number + $2))" "$program"
 }
 
 # `unit HOST VERB UNIT` starts, stops or restarts one unit, and waits for that.
 unit() {
-    if is_systemd; then on_host "$1" systemctl "$2" "clusteros-${3%-agent}"; else on_host "$1" initctl "$2" "$3" --wait; fi
+    if is_systemd; then
+        on_host "$1" systemctl "$2" "clusteros-${3%-agent}"
+    else
+        on_host "$1" initctl "$2" "$3" --wait
+    fi
 }
 
 restart_node() {
-    if is_systemd; then on_host "$1" systemctl "${@:2}" restart clusteros-node; else on_host "$1" initctl restart identity wg0 gossip node-agent; fi
+    if is_systemd; then
+        on_host "$1" systemctl "${@:2}" restart clusteros-node
+    else
+        on_host "$1" initctl restart identity wg0 gossip node-agent
+    fi
 }
 
 settings_of() { echo "$scratch/$1/etc/cluster-os/node.yaml"; }
@@ -54,7 +62,11 @@ invite() { on_host "$seed" node-agent invite >"$(settings_of "$1")"; }
 status() { on_host "$1" node-agent status 2>&1; }
 status_matches() { grep -qE -- "$2" <<<"$(status "$1")"; }
 lacks() { ! status_matches "$@"; }
-state_of() { on_host "$seed" node-agent status --json | jq -r --arg name "$1" '.missing[]? | select(.name == $name) | .left'; }
+
+state_of() {
+    on_host "$seed" node-agent status --json | jq -r --arg name "$1" '.missing[]? | select(.name == $name) | .left'
+}
+
 has_left() { [ "$(state_of "$1")" = true ] && [ -z "$(on_host "$seed" wg show wg0 peers)" ]; }
 
 # `is_connected` succeeds if both nodes are healthy, and answer through the mesh.
@@ -82,7 +94,8 @@ types() {
     on_host "$1" timeout 60 sh -c "$command" || because "the remedy fails: $command"
 }
 
-# `cures HOST PATTERN [STEP...]` follows the finding with PATTERN. STEP does what it asks for besides its command.
+# `cures HOST PATTERN [STEP...]` waits for the finding with PATTERN, types its command, and checks that the finding
+# goes. STEP runs before the command, and does whatever else the remedy asks of the owner.
 cures() {
     finds "$1" "$2" || return
     "${@:3}" || return
@@ -140,13 +153,19 @@ stopped_agent() {
 }
 
 second_agent() {
-    ! line=$(on_host "$pc" timeout 20 node-agent start 2>&1) && [[ $line == *'runs already'* ]] || because "it says: $line" || return
+    ! line=$(on_host "$pc" timeout 20 node-agent start 2>&1) &&
+        [[ $line == *'runs already'* ]] ||
+        because "it says: $line" || return
     on_host "$pc" node-agent guest list || return
     types "$pc" || return
     connects
 }
 
-remove_foreign_interface() { within "$generous" has_one_problem && on_host "$pc" ip link delete wg0; }
+remove_foreign_interface() {
+    within "$generous" has_one_problem &&
+        on_host "$pc" ip link delete wg0
+}
+
 foreign_interface() {
     unit "$pc" stop wg0 || return
     on_host "$pc" ip link add wg0 type bridge || return
@@ -169,8 +188,12 @@ all_settings() {
     file=$(settings_of "$pc")
     cp "$file" "$scratch/settings" || return
     sed -i 's/^discovery:/&\n  node_name: renamed/; s/listen_port: .*/listen_port: 51821\n  interface: mesh0/' "$file" || return
-    restart_node "$pc" && within "$generous" status_matches "$seed" '^renamed .*:51821 .* connected$' || because "$(status "$pc"; status "$seed")" || return
-    on_host "$pc" ip link show mesh0 && ! on_host "$pc" ip link show wg0 || because "the interface keeps its name" || return
+    restart_node "$pc" &&
+        within "$generous" status_matches "$seed" '^renamed .*:51821 .* connected$' ||
+        because "$(status "$pc"; status "$seed")" || return
+    on_host "$pc" ip link show mesh0 &&
+        ! on_host "$pc" ip link show wg0 ||
+        because "the interface keeps its name" || return
     on_host "$seed" node-agent nodes || because "the former name is still listed" || return
     cp "$scratch/settings" "$file" || return
     restart_node "$pc" || return
@@ -219,7 +242,9 @@ other_addresses() {
 }
 
 restart_without_an_address() {
-    on_host "$pc" ip address flush eth0 && on_host "$pc" timeout 60 systemctl restart clusteros-node || because "it hangs" || return
+    on_host "$pc" ip address flush eth0 &&
+        on_host "$pc" timeout 60 systemctl restart clusteros-node ||
+        because "it hangs" || return
     on_host "$pc" ip address add "192.168.1.$((first_number + 1))/24" dev eth0 || return
     on_host "$pc" ip route add default via 192.168.1.1 || return
     connects
@@ -270,7 +295,8 @@ stop_and_start() {
     sed -i 's/^discovery:/&\n  node_name: kitchen/' "$file" || return
 
     on_host "$pc" systemctl start clusteros-node || return
-    ! on_host "$pc" grep kitchen /run/cluster-os/serf.json || because "the start of a running node applies a part" || return
+    ! on_host "$pc" grep kitchen /run/cluster-os/serf.json ||
+        because "the start of a running node applies a part" || return
 
     on_host "$pc" systemctl stop clusteros-node || return
     refuses 'node-agent does not run' on_host "$pc" node-agent status --check || return
@@ -302,7 +328,9 @@ status_without_root() {
 is_gossip_inactive() { [ "$(on_host "$pc" systemctl is-active clusteros-gossip)" = inactive ]; }
 leave() {
     # The limit ends before gossip's next push/pull.
-    on_host "$pc" node-agent leave && within 20 has_left "$pc" || because "it has not left: $(status "$seed")" || return
+    on_host "$pc" node-agent leave &&
+        within 20 has_left "$pc" ||
+        because "it has not left: $(status "$seed")" || return
     # A service that waits for its restart is `activating`.
     within "$generous" is_gossip_inactive || return
     cures "$pc" '^wrong .*gossip has not answered' has_left "$pc" || return

@@ -44,7 +44,11 @@ boot_id=
 # Succeeds if the server answers with another boot id than $boot_id, and then stores the new one there.
 has_new_boot() {
     local id
-    id=$(on_server cat /proc/sys/kernel/random/boot_id) && [ "$id" != "$boot_id" ] && boot_id=$id && return
+    if id=$(on_server cat /proc/sys/kernel/random/boot_id) && [ "$id" != "$boot_id" ]; then
+        boot_id=$id
+        return 0
+    fi
+
     # Each login is expensive on an emulated machine.
     sleep 5
     return 1
@@ -103,7 +107,9 @@ advises() { is_blocked && [[ $(on_server node-agent status) == *"$1"* ]]; }
 # This check also shows that the other checks have passed through ufw.
 names_missing_rule() {
     local rule='allow in on wg0 out on wg0'
-    on_server sh -c "ufw route delete $rule" && is_blocked || because "ufw does not filter the laptop's packets" || return
+    on_server sh -c "ufw route delete $rule" &&
+        is_blocked ||
+        because "ufw does not filter the laptop's packets" || return
     within "$generous" advises "ufw route $rule" || because "no advice: $(on_server node-agent status)" || return
     on_server sh -c "ufw route $rule" || return
     reaches pc1

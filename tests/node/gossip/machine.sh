@@ -22,7 +22,8 @@ fi
 system clusteros-init logd gossipd
 tools serf ip tc
 # tc reads netem's distribution of delays from this file.
-table=$(dpkg -L iproute2 | grep '/normal\.dist$') || fail "unable to find normal.dist: iproute2 has none; install Debian's"
+table=$(dpkg -L iproute2 | grep '/normal\.dist$') ||
+    fail "unable to find normal.dist: iproute2 has none; install Debian's"
 mkdir -p "$root$(dirname "$table")"
 cp "$table" "$root$table"
 modules veth bridge sch_netem virtio_pci virtio_rng

@@ -29,7 +29,8 @@ printf 'export BENCH_PEERS="%s" BENCH_ROUNDS="%s" REST_MINUTES="%s"\n' "${BENCH_
 modules=(veth llc stp bridge nf_reject_ipv4 nf_reject_ipv6 nft_reject nft_reject_inet)
 for name in "${modules[@]}"; do
     module=$(find "$built/kernel/lib/modules" -name "$name.ko*" | head -n 1)
-    [ -n "$module" ] || fail "unable to find the module $name in $built/kernel: it is not there; run images/appliance/build again"
+    [ -n "$module" ] ||
+        fail "unable to find the module $name in $built/kernel: it is not there; run images/appliance/build again"
     cp "$module" "$root/mesh/"
 done
 printf '%s\n' "${modules[@]}" >"$root/mesh/modules"
