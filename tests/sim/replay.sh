@@ -12,6 +12,9 @@ replay() {
 }
 
 while read -r -a words; do
-    [[ ${words[0]:-#} == \#* ]] || check "${words[*]}" replay "${words[@]}"
+    case ${words[0]:-} in
+    '' | '#'*) ;;
+    *) check "${words[*]}" replay "${words[@]}" ;;
+    esac
 done <tests/sim/seeds.txt
 summary
