@@ -14,9 +14,15 @@ read_elf() { elf=$(readelf --wide "${@:2}" "$dir/$1"); }
 
 # `is_static PROGRAM` succeeds if PROGRAM needs no ELF interpreter and no shared library, so that it runs in an empty
 # image.
-is_static() { read_elf "$1" --program-headers --dynamic && [[ $elf != *INTERP* && $elf != *NEEDED* ]]; }
+is_static() {
+    read_elf "$1" --program-headers --dynamic &&
+        [[ $elf != *INTERP* && $elf != *NEEDED* ]]
+}
 
-is_stripped() { read_elf "$1" --sections && [[ $elf != *.symtab* && $elf != *.debug_info* ]]; }
+is_stripped() {
+    read_elf "$1" --sections &&
+        [[ $elf != *.symtab* && $elf != *.debug_info* ]]
+}
 
 # `has_unwind_tables PROGRAM` succeeds if PROGRAM has .eh_frame. If RUST_BACKTRACE is set, an error in userspace
 # WireGuard captures a backtrace, which aborts the process without that section.

@@ -20,6 +20,7 @@ end=$((60 * ${SOAK_MINUTES:-60}))
 seed=${SOAK_SEED:-$((SRANDOM % 2 ** 30 + 1))}
 first_seed=$seed
 
+# The soak ends at a failure, or when the time is up and the first round is complete.
 is_over() { ((failed != 0 || (SECONDS >= end && seed != first_seed))); }
 # `seeded_check NAME [VARIABLE=VALUE...] COMMAND...` runs the check NAME-SEED, unless the soak is over.
 seeded_check() { is_over || check "$1-$seed" env "${@:2}"; }

@@ -8,8 +8,12 @@ cd "$repo"
 # shellcheck source=tests/kit/tags.sh
 . tests/kit/tags.sh
 
+# The suite and its tags are the arguments before the first option.
 words=()
-while [[ ${1:--} != -* ]]; do words+=("$1") && shift; done
+while [[ -n ${1:-} && $1 != -* ]]; do
+    words+=("$1")
+    shift
+done
 [ "${#words[@]}" -ge 2 ] || { sed -n '2,4s/^# \{0,1\}//p' tests/suite.sh >&2 && exit 64; }
 
 suite=(cargo test --locked --test "${words[0]}" --)
