@@ -205,7 +205,7 @@ mod tests {
         ] {
             let (login, mistakes) = read(text);
             assert_eq!(login.described(), String::new(), "{text}");
-            assert_eq!(mistakes, Vec::new(), "{text}");
+            assert_eq!(mistakes, Vec::<String>::new(), "{text}");
         }
     }
 
@@ -225,7 +225,7 @@ mod tests {
     fn a_mistake_elsewhere_does_not_lock_out() {
         let (login, mistakes) = read(&format!("discovery: {{bind_prot: 1}}\nlogin: {{password_hash: {HASH}}}\n"));
         assert_eq!(login.password_hash.as_deref().map(String::as_str), Some(HASH));
-        assert_eq!(mistakes, Vec::new());
+        assert_eq!(mistakes, Vec::<String>::new());
         assert_eq!(login.described(), "login on the screen and the serial port: by password\n");
     }
 
@@ -286,7 +286,7 @@ mod tests {
             for written in [format!("[\"{key}\"]"), format!("['{key}']"), format!("[{key}]"), format!("{key:?}")] {
                 let (login, mistakes) = read(&format!("login:\n  ssh_authorized_keys: {written}\n"));
                 assert_eq!(login.keys, vec![key.clone()], "{written}");
-                assert_eq!(mistakes, Vec::new(), "{written}");
+                assert_eq!(mistakes, Vec::<String>::new(), "{written}");
             }
         }
 

@@ -60,7 +60,7 @@ fn a_sender_that_loses_its_power_is_reported_and_then_its_recovery() {
     let post = receiver.await_post(": it is back");
     assert!(post.starts_with(&format!("{}: recovered", names[0])), "{post}");
     assert_eq!(receiver.posts(": missing").len(), 1);
-    assert_eq!(receiver.posts("a new member"), vec![]);
+    assert_eq!(receiver.posts("a new member"), Vec::<String>::new());
 
     for number in [2, 3] {
         let (_, archive, _) = cluster[number].cli(&["support", "-"]);

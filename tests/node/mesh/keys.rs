@@ -119,8 +119,8 @@ fn listed(of: &RunningNode) -> Vec<(String, u64, u64)> {
     let (code, out, err) = of.cli(&["keys", "list", "--json"]);
     assert_eq!((code, err.as_str()), (Some(0), ""), "{out}");
     let listing: Value = serde_json::from_str(&out).expect("JSON");
-    assert_eq!(&listing["nodes"], &2.into(), "{out}");
-    assert_eq!(&listing["answered"], &2.into(), "{out}");
+    assert_eq!(listing["nodes"], 2, "{out}");
+    assert_eq!(listing["answered"], 2, "{out}");
     let number = |value: &Value| value.as_u64().expect("a number");
     let row = |row: &Value| (row["key"].as_str().expect("text").to_owned(), number(&row["held"]), number(&row["used"]));
     listing["keys"].as_array().expect("keys").iter().map(row).collect()

@@ -41,8 +41,8 @@ fn nodes_lists_every_member_and_a_summary_request_needs_the_cluster_key() {
     let mut cluster = Cluster::new(2);
     wait_until("both are healthy", EVENTUALLY, || cluster[1].cli(&["nodes"]).0 == Some(0));
     let other = await_row(&cluster, 2, |row| row["healthy"] == true);
-    assert_eq!(&other["self"], &false.into());
-    assert_eq!(&other["version"], &env!("CARGO_PKG_VERSION").into());
+    assert_eq!(other["self"], false);
+    assert_eq!(other["version"], env!("CARGO_PKG_VERSION"));
     let numbers =
         [&other["uptime_seconds"], &other["load"], &other["memory"]["used_bytes"], &other["disk"]["total_bytes"]];
     assert!(numbers.iter().all(|number| number.is_number()), "{other}");

@@ -245,7 +245,7 @@ mod tests {
                 assert_eq!(packets.len(), 1);
 
                 let packet = decode(&packets[0], &layers).unwrap();
-                assert_eq!(seqs(&packet), (0..count).collect());
+                assert_eq!(seqs(&packet), Vec::from_iter(0..count));
                 assert_eq!(packet.broken, 0);
                 // Encryption hides the type byte of the checksum.
                 assert_eq!(packets[0][0] == kind::CRC, has_checksum && !is_encrypted, "{bits}");

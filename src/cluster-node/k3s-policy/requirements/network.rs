@@ -228,7 +228,7 @@ mod tests {
                     # Based on host file: '/etc/resolv.conf' (internal resolver)\n# ExtServers: [host(127.0.0.53) 10.0.0.2]\n";
         let (local_only, reachable) = servers(text);
         assert_eq!(local_only.len(), 2);
-        assert_eq!(reachable, vec!["10.0.0.2".parse().expect("an address")]);
+        assert_eq!(reachable, vec!["10.0.0.2".parse::<std::net::IpAddr>().expect("an address")]);
 
         let text = "nameserver 127.0.0.11\n# ExtServers: [host(10.0.0.2) host(fd00::2)]\n";
         let expected: Vec<IpAddr> = ["10.0.0.2", "fd00::2"].map(|address| address.parse().expect("an address")).into();

@@ -322,7 +322,7 @@ mod tests {
 
         // An older k3s takes the host's cgroups, and needs no configuration for that.
         let of = |minor| Facts { version: Some(Version { minor, patch: 0, revision: 1 }), ..facts.clone() };
-        assert_eq!(obstacles(&of(34)), Vec::new());
+        assert_eq!(obstacles(&of(34)), Vec::<&str>::new());
         assert_eq!(accept_v1(&of(34)), None);
         assert_eq!(obstacles(&of(35)), ["cgroup-v2"]);
         assert!(accept_v1(&of(35)).is_some());

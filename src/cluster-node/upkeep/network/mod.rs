@@ -177,7 +177,7 @@ mod tests {
 
         state.bind("eth1", lease("ip=10.7.0.5;dns=10.7.0.1").unwrap());
         assert_eq!(state.resolv_conf(), String::new(), "a late hook");
-        assert_eq!(state.time_servers(), Vec::new(), "a late hook");
+        assert_eq!(state.time_servers(), Vec::<String>::new(), "a late hook");
 
         configure(&mut state, "{address: 10.7.0.6/24, vlan: 20, mtu: 9000}");
         let expected = [

@@ -97,7 +97,7 @@ fn a_public_node_with_a_closed_port_is_known_on_both_sides() {
     sites.network.blocked.extend([[closed, one], [closed, other]]);
     sites.run(30_000);
     assert_eq!(sites.unreached(one), vec![other, closed]);
-    assert_eq!(sites.unreached(server), vec![]);
+    assert_eq!(sites.unreached(server), Vec::<usize>::new());
     assert_eq!(sites.unreached(closed), [one, other, closed]);
 }
 

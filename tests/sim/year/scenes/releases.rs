@@ -110,7 +110,7 @@ fn a_machine_that_is_off_in_each_window_is_named_with_a_command() {
         world.suffer(Incident::Release(Quality::Good));
         world.pass(13 * DAY);
         assert_eq!(world.versions(), versions.to_vec());
-        assert_eq!(world.notices(&Kind::Upgrade), vec![]);
+        assert_eq!(world.notices(&Kind::Upgrade), Vec::<&str>::new());
 
         world.pass(2 * DAY);
         world.type_command(&world.advised_command(sleeper).expect("a command"));
@@ -186,7 +186,7 @@ fn a_machine_takes_a_release_that_lacks_a_unit_of_its_old_image() {
     world.suffer(Incident::Release(Quality::Good));
     world.pass(14 * DAY);
     assert_eq!(world.versions(), vec![1; 2]);
-    assert_eq!(world.notices(&Kind::Rollback), vec![]);
+    assert_eq!(world.notices(&Kind::Rollback), Vec::<&str>::new());
 }
 
 #[test]

@@ -239,7 +239,7 @@ k3s:
         let own = NodeYaml::parse(OWN.as_bytes()).config;
         assert_eq!(NodeYaml::parse(yaml.as_bytes()).mistakes_alone(), []);
         assert_eq!(&new.firewall, &own.firewall);
-        assert_eq!(&new.k3s.server["cluster-domain"], &"no".into());
+        assert_eq!(new.k3s.server["cluster-domain"], "no");
     }
 
     #[test]

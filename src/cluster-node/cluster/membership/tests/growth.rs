@@ -944,7 +944,7 @@ fn an_expelled_node_in_gossip_blocks_no_rotation_after_a_summary() {
     own.set_members(own.now, Some(&members));
     let progress = own.progress();
     let key = own.primary().clone();
-    assert_eq!(progress.strangers, Vec::new());
+    assert_eq!(progress.strangers, Vec::<String>::new());
     assert_eq!(progress.outsiders, vec!["node1".to_owned()]);
 
     network.rotate(0, 1);

@@ -135,7 +135,7 @@ fn a_change_reaches_every_node_without_its_author_and_then_the_polls_end() {
     nodes[2].remove("laptop").unwrap();
     run(&mut nodes, 5, |from, to| (from, to) == (3, 2));
     assert_eq!(nodes[0].guests(), vec!["laptop"]);
-    assert_eq!(nodes[1].guests(), vec![]);
+    assert_eq!(nodes[1].guests(), Vec::<&str>::new());
     assert_eq!(nodes[2].0.progress().guests.waiting, ["node1"]);
 
     run(&mut nodes, 10, |from, to| (from, to) == (2, 1));

@@ -343,7 +343,7 @@ mod tests {
         assert_eq!(status(&serf, "a"), Some(Status::Alive));
         assert_eq!(status_ltime(&serf, "a"), Some(5));
         assert_eq!(serf.member(&"a".into()).map(|member| member.addr.clone()), Some(Addr(vec![10, 0, 0, 77])));
-        assert_eq!(events(&mut serf), vec!["member-failed a".into(), "member-join a".into()]);
+        assert_eq!(events(&mut serf), ["member-failed a", "member-join a"]);
         assert_eq!(serf.stats().failed, 0);
     }
 
