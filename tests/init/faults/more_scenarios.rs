@@ -5,7 +5,7 @@
 
 use std::fs;
 
-use crate::scenario::{STOP_TIMEOUT, Scenario, count, service};
+use crate::scenario::{STOP_TIMEOUT, Scenario, service};
 use clusteros_init::unit::signal::{RTMAX, RTMIN};
 use kit::notify_service;
 use kit::{Node, Plan};
@@ -180,7 +180,7 @@ pub const MORE_SCENARIOS: &[Scenario] = &[
             run.wait_for_children(1)?;
             run.kill_child("sleep")?;
             run.wait_for_events("a", 2)?;
-            if count(&run.node.read("out"), "a is up after") > 2 {
+            if run.node.read("out").matches("a is up after").count() > 2 {
                 return Err(crate::scenario::Deviation::TimedOut("two starts".to_owned()));
             }
             run.expect_up_and_shut_down(&["a"])

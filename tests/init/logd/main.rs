@@ -374,7 +374,7 @@ fn a_second_logd_reads_on_where_a_killed_one_stopped() {
 fn a_logd_that_cannot_create_a_thread_leaves_the_lines_to_the_next() {
     // The test runs logd as another user with a limit of one process.
     if !nix::unistd::Uid::effective().is_root() {
-        kit::skip::skip("a_logd_without_disk_space", "being another user needs root");
+        kit::skip::skip("a_logd_that_cannot_create_a_thread", "being another user needs root");
         return;
     }
 

@@ -248,10 +248,10 @@ fn requests_and_crashes_during_reloads_are_not_lost() {
     assert_eq!(status_number(&node, "refused"), 100);
     let out = node.read("out");
     assert!(!out.contains("unable to reload"), "{out}");
+    wait_until("no zombie is left", SOON, || kit::zombies(node.pid) == 0);
 
     node.signal(libc::SIGTERM);
     assert_eq!(node.end(), 0);
-    assert_eq!(kit::zombies(node.pid), 0);
 }
 
 #[test]

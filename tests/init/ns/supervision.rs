@@ -347,7 +347,7 @@ fn a_leftover_session_does_not_become_the_main_process() {
     let node = Plan::new("session").table(&format!("[unit.sshd]\nkill = \"main\"\n{unit}")).start();
     node.wait_state("sshd", "up");
     let main = node.unit_pid("sshd").expect("it runs");
-    let session = node.read("session").parse::<i32>().expect("a pid");
+    let session = kit::children(main)[0];
     let sessions = || kit::children(node.pid).into_iter().filter(|pid| kit::fact(*pid, "Name") == "python3").count();
 
     kit::kill(main, libc::SIGTERM);
