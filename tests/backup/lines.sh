@@ -439,7 +439,7 @@ read_only_disk() {
     put "$photos" last || return
     new_disk "$root/run" || return
     mount -o remount,ro,bind "$root" || return
-    agent backup now
+    says 'saved default/photos' agent backup now || return
     restored new || return
     has_contents "$photos" last
 }

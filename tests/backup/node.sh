@@ -165,9 +165,9 @@ scene() (
     mkdir server/n{1,2}/{data,index,locks,snapshots} || exit
 
     trap 'pkill -x restic; jobs -p | xargs -r kill; wait' EXIT
-    serve &&
-        computer first &&
-        "$1"
+    serve || exit
+    computer first || exit
+    watch_lines "$1"
 )
 scenes() { for name; do check "${name//_/-}" scene "$name"; done; }
 

@@ -23,12 +23,14 @@ first_directory=$PWD
 # The check also fails if one of its lines fails outside of a condition. Where that is expected, write `|| true` or
 # `|| status=$?`. Such a line does not end FUNCTION.
 check() {
-    local name=$1 began=$EPOCHREALTIME check_status check_depth=$((${#FUNCNAME[@]} + 2))
+    local name=$1 began=$EPOCHREALTIME check_status
     shift
     # shellcheck disable=SC2053 # CHECKS is a glob pattern
     [[ $name == ${CHECKS:-*} ]] || return 0
     why='' failed_lines=()
     : >"$checks/timeouts"
+    # The call depth of the check's own lines.
+    echo $((${#FUNCNAME[@]} + 2)) >"$checks/depth"
 
     run_traced "$@" >"$checks/output" 2>&1
 
@@ -70,6 +72,18 @@ run_traced() {
     exec {trace_descriptor}>&-
 }
 
+# `watch_lines COMMAND...` is for a check whose body is a subshell. It also fails if a line of COMMAND has failed.
+watch_lines() {
+    local check_pid=$BASHPID body_status
+    echo $((${#FUNCNAME[@]} + 1)) >"$checks/depth"
+    "$@"
+    body_status=$?
+
+    [ "${#failed_lines[@]}" != 0 ] || return "$body_status"
+    quote_lines failed "${failed_lines[@]}"
+    return 1
+}
+
 # `note_failed_line NUMBER` records a line that has failed. It ignores the lines of this file, and those of subshells,
 # whose status their caller checks.
 note_failed_line() {
@@ -99,7 +113,7 @@ traced_commands() {
 explain_failure() {
     local reason place
     reason=${why:-$(cat "$checks"/{timeouts,output} | tail -n 1)}
-    place=$(traced_commands | grep -aE "^\++$check_depth " | tail -n 1 | cut -d ' ' -f 2)
+    place=$(traced_commands | grep -aE "^\++$(<"$checks/depth") " | tail -n 1 | cut -d ' ' -f 2)
 
     printf 'not ok %s: %s\n' "$1" "${reason:-it has ended with status $check_status}"
     {

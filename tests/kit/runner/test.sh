@@ -204,6 +204,12 @@ failed_line() {
     has_line 'script.sh:3: grep -q word /dev/null'
     has_line 'script.sh:9: fails'
     has_line '0 passed, 1 failed'
+
+    script 'body() {' '    grep -q word /dev/null' '    true' '}' 'subject() (watch_lines body)'
+
+    has_line 'script.sh:4: true'
+    has_line 'script.sh:3: grep -q word /dev/null'
+    has_line '0 passed, 1 failed'
 }
 
 expected_failures() {
