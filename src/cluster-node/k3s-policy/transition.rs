@@ -202,15 +202,17 @@ fn judge_options(change: &Transition, last: Setup) -> Result<(), Objection> {
         refuse_option(change, key, FLANNEL_EXTERNAL_IP, &format!("{FLANNEL_HARM}; remove it"))?;
     }
 
-    match (last.secrets_encryption, change.new.secrets_encryption, change.keys) {
-        (false, true, EncryptionKeys::Missing) => refuse_option(
+    let enables_encryption = !last.secrets_encryption && change.new.secrets_encryption;
+    let disables_encryption = last.secrets_encryption && !change.new.secrets_encryption;
+    match change.keys {
+        EncryptionKeys::Missing if enables_encryption => refuse_option(
             change,
             "k3s.server.secrets-encryption-would-give-each-server-a-key-of-its-own-which-no-snapshot-has",
             SECRETS_ENCRYPTION,
             "would give each server a key of its own, which no snapshot has; follow k3s's procedure for a running \
              cluster, which begins with 'k3s secrets-encrypt enable'",
         ),
-        (true, false, EncryptionKeys::InUse) => refuse_option(
+        EncryptionKeys::InUse if disables_encryption => refuse_option(
             change,
             "k3s.server.secrets-encryption-is-needed-to-read-the-stored-Secrets",
             SECRETS_ENCRYPTION,

@@ -60,12 +60,16 @@ pub fn stopped_by_owner<'a>(units: &'a [UnitStatus], own: &OwnUnits) -> BTreeSet
 /// Takes the failures out of `results` that follow from the owner's edit of the units `edited`.
 pub fn excuse_edits(results: &mut Results, units: &[UnitStatus], edited: &BTreeSet<&str>) {
     let affected = with_dependents(units, |unit| edited.contains(&*unit.name));
-    let is_excused = |check: &Check| match check {
-        Check::Unit(name) => affected.contains(name.as_str()),
-        Check::Login => affected.contains("ssh"),
-        other => other.needs_kubernetes() && affected.contains("k3s"),
-    };
-    results.0.retain(|check, result| result.is_ok() || !is_excused(check));
+    results.0.retain(|check, result| result.is_ok() || !depends_on_any(check, &affected));
+}
+
+/// Whether `check` needs one of `units` to pass.
+fn depends_on_any(check: &Check, units: &BTreeSet<&str>) -> bool {
+    match check {
+        Check::Unit(name) => units.contains(name.as_str()),
+        Check::Login => units.contains("ssh"),
+        other => other.needs_kubernetes() && units.contains("k3s"),
+    }
 }
 
 /// The failure of a unit that the table lacks.

@@ -2,6 +2,7 @@
 //! `failed`.
 
 use std::env;
+use std::fmt::Display;
 use std::time::Duration;
 
 use log::{info, warn};
@@ -35,19 +36,14 @@ pub fn leave(host: &Host, json: bool) -> Result<(), Failure> {
         boots::stop(paths);
     }
 
-    let failed = |cause: base::Error| {
-        Failure::failed(format!(
-            "unable to leave the cluster: {cause}; the others see this node as failed until it is back"
-        ))
-    };
-    let gossip = Gossip::read(paths).map_err(failed)?;
+    let gossip = Gossip::read(paths).map_err(unable_to_leave)?;
     let request = async { Client::connect(&gossip.rpc_addr, &gossip.rpc_auth).await?.leave(LEAVE_TIMEOUT).await };
     let limit = leave_timeout(stop_timeout.as_deref());
     let request_with_timeout = async { timeout(limit, request).await.unwrap_or(Err(Error::Timeout)) };
     runtime()?
         .block_on(request_with_timeout)
         .with_context(|| format!("gossip at {}", gossip.rpc_addr))
-        .map_err(failed)?;
+        .map_err(unable_to_leave)?;
     info!("left the cluster");
 
     // A node that leaves for good gives up its claim to its mesh address. A member that only shuts down keeps the
@@ -79,6 +75,12 @@ pub fn leave(host: &Host, json: bool) -> Result<(), Failure> {
         print_text(&format!("the other nodes close their tunnels to this one; {next}\n"))?;
     }
     Ok(())
+}
+
+fn unable_to_leave(cause: impl Display) -> Failure {
+    Failure::failed(format!(
+        "unable to leave the cluster: {cause}; the others see this node as failed until it is back"
+    ))
 }
 
 /// The result of `leave`, as printed by `--json`.

@@ -51,7 +51,7 @@ pub struct Ledger {
     joined: BTreeMap<NodeId, Digest>,
     expelled: Expelled,
     /// The ids of all expelled identities. Unlike `expelled`, this set has no size limit.
-    refused: BTreeSet<NodeId>,
+    expelled_ids: BTreeSet<NodeId>,
     /// The forgotten ephemeral identities whose joins stay, because their statements depend on them.
     pub(super) dormant: BTreeSet<NodeId>,
     basis: Option<Digest>,
@@ -100,7 +100,7 @@ impl Ledger {
         let valid_before = self.valid.clone();
         let digests_before = Vec::from_iter(self.entries.keys().copied());
         // Without a new statement there is no new expulsion, so the set need not be copied.
-        let expelled_before = if offered.is_empty() { None } else { Some(self.refused.clone()) };
+        let expelled_before = if offered.is_empty() { None } else { Some(self.expelled_ids.clone()) };
         let mut anchors = anchors.cloned();
 
         // A new barrier may invalidate one that was valid, and so make further statements valid.
@@ -114,8 +114,8 @@ impl Ledger {
             let mut supported = verdict::supported(&bodies, &self.valid, anchors.as_ref());
 
             // Leaves out the statements that were signed in another cluster, and decides again without them.
-            let refused = offered.keys().filter(|digest| !supported.contains(digest) && !self.is_accepted(digest));
-            let mut foreign = verdict::admitted_after(&bodies, &refused.copied().collect());
+            let unsupported = offered.keys().filter(|digest| !supported.contains(digest) && !self.is_accepted(digest));
+            let mut foreign = verdict::admitted_after(&bodies, &unsupported.copied().collect());
             foreign.retain(|digest| offered.contains_key(digest));
             if !foreign.is_empty() {
                 bodies.retain(|digest, _| !foreign.contains(digest));
@@ -292,7 +292,7 @@ impl Ledger {
 
         let mut expulsions: Vec<_> = self.barriers().flat_map(|(_, barrier)| barrier.expels.clone()).collect();
         expulsions.sort_by_key(|one| one.at);
-        self.refused = expulsions.iter().map(|one| one.node_id.clone()).collect();
+        self.expelled_ids = expulsions.iter().map(|one| one.node_id.clone()).collect();
         // An identity without a join gets no tunnel in any case, so a full list leaves those out first.
         self.expelled = Expelled::latest(expulsions, |one| self.joined.contains_key(&one.node_id));
 
@@ -486,12 +486,12 @@ impl Ledger {
 
     /// The joins which prove that an expelled identity holds `key`.
     pub fn leaks(&self, key: &KeyId) -> impl Iterator<Item = &Join> {
-        self.joins().filter(move |join| join.key == *key && self.refused.contains(&join.node))
+        self.joins().filter(move |join| join.key == *key && self.expelled_ids.contains(&join.node))
     }
 
     /// The ids of all expelled identities.
-    pub(super) fn refused(&self) -> &BTreeSet<NodeId> {
-        &self.refused
+    pub(super) fn expelled_ids(&self) -> &BTreeSet<NodeId> {
+        &self.expelled_ids
     }
 
     /// The expelled identities, in the order of their expulsion, as far as they fit into the list.
@@ -500,7 +500,7 @@ impl Ledger {
     }
 
     pub fn is_expelled(&self, node: &NodeId) -> bool {
-        self.refused.contains(node)
+        self.expelled_ids.contains(node)
     }
 
     /// The latest join of an identity, even if it was expelled.
@@ -520,12 +520,12 @@ impl Ledger {
 
     /// Whether this identity has joined, and was not expelled.
     pub fn is_member(&self, node: &NodeId) -> bool {
-        self.joined.contains_key(node) && !self.refused.contains(node)
+        self.joined.contains_key(node) && !self.expelled_ids.contains(node)
     }
 
     /// The latest join of each member, except for the dormant ones.
     pub fn members(&self) -> impl Iterator<Item = &Join> {
-        self.identities().filter(|join| !self.refused.contains(&join.node) && !self.dormant.contains(&join.node))
+        self.identities().filter(|join| !self.expelled_ids.contains(&join.node) && !self.dormant.contains(&join.node))
     }
 
     /// The member that has this WireGuard key; `None` if an expelled node has the same key, since that node could

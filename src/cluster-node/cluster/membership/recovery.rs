@@ -44,11 +44,13 @@ impl Membership {
         }
     }
 
-    /// Whether the messages of `from` are ignored, because only the file `expelled` has its expulsion: the statement is
-    /// lost, or a legacy version has made the expulsion, and it is not imported yet.
+    /// Whether the messages of `from` are ignored, although the ledger may not show it as expelled. The file `expelled`
+    /// decides in two cases: an expulsion by a legacy version is not imported yet, or the ledger is damaged.
     pub(super) fn is_distrusted(&self, from: WgKey) -> bool {
         let is_queued = self.legacy.imports.iter().any(|import| import.expulsion.key == from);
-        let awaits_import = is_queued && self.stored.arrival.is_none() && self.is_member();
+        // Until this node's arrival in a cluster is settled, the file may have expulsions of its former cluster.
+        let is_file_of_this_cluster = self.stored.arrival.is_none();
+        let awaits_import = is_queued && is_file_of_this_cluster && self.is_member();
         awaits_import || (self.stored.damaged && self.expelled().iter().any(|one| one.key == from))
     }
 

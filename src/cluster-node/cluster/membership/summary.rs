@@ -38,7 +38,7 @@ impl Membership {
 
         let members = |ledger: &Ledger| ledger.members().map(|join| join.node.clone()).collect::<Vec<_>>();
         let is_equivalent =
-            members(&compacted) == members(&self.ledger) && compacted.refused() == self.ledger.refused();
+            members(&compacted) == members(&self.ledger) && compacted.expelled_ids() == self.ledger.expelled_ids();
         if is_equivalent {
             let before = self.ledger.bytes();
             let after = compacted.bytes();

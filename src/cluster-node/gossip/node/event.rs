@@ -58,13 +58,14 @@ pub enum Event<'a> {
     Networks(&'a [Network]),
     /// An event handler has responded to a query.
     Respond {
+        /// The id of the query, from [`serf::Event::Query`]. It is not an encryption key.
         key: u64,
         /// The response.
         payload: Vec<u8>,
     },
     /// The result of an [`Action::Keyring`]. The node then answers whoever requested the change of the keys.
     KeysSaved {
-        /// The id of the key operation.
+        /// The id of the operation, from [`Action::Keyring`]. It is not an encryption key.
         key: u64,
         /// The error; `None` if the keys were saved, or if this node saves no keys.
         why: Option<String>,
@@ -117,7 +118,7 @@ pub enum Action {
     Snapshot(serf::SnapshotWrite),
     /// Save these keys, in base64, the primary first, and report [`Event::KeysSaved`].
     Keyring {
-        /// The id of the key operation that changed the keyring.
+        /// The id of the operation, to pass back in [`Event::KeysSaved`]. It is not an encryption key.
         key: u64,
         /// All keys of the ring.
         keys: Vec<Zeroizing<String>>,

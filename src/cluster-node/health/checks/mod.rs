@@ -37,10 +37,13 @@ const NODE_CHECKS: [Check; 8] = [
     Check::Channel,
 ];
 
-/// Runs all checks, or `only` these. It blocks for about a second, and for at most two minutes if nothing answers. It
-/// must not run within an async task.
-pub fn run(paths: &Paths, only: Option<&BTreeSet<Check>>) -> Results {
-    let is_wanted = |check: &Check| only.is_none_or(|only| only.contains(check));
+/// Runs the `requested` checks. With `None` it takes a baseline instead: it records the node's present errors, and runs
+/// all checks except [`Check::NewPod`] and [`Check::Workload`].
+///
+/// It blocks for about a second, and for at most two minutes if nothing answers. It must not run within an async task.
+pub fn run(paths: &Paths, requested: Option<&BTreeSet<Check>>) -> Results {
+    let is_baseline = requested.is_none();
+    let is_wanted = |check: &Check| requested.is_none_or(|checks| checks.contains(check));
     let host = &Host::new(paths);
     let config = host.config();
     let units = supervisor::fresh_status().unwrap_or_default().units;
@@ -54,7 +57,7 @@ pub fn run(paths: &Paths, only: Option<&BTreeSet<Check>>) -> Results {
     if units.is_empty() {
         let silence =
             Finding::error(Kind::Unit, "PID-does-not-answer", "PID 1 does not answer", "see 'initctl status'");
-        let expected = only.into_iter().flatten().filter(|check| matches!(check, Check::Unit(_)));
+        let expected = requested.into_iter().flatten().filter(|check| matches!(check, Check::Unit(_)));
         results.0.extend(expected.map(|check| (check.clone(), Err(silence.clone()))));
     }
 
@@ -72,7 +75,7 @@ pub fn run(paths: &Paths, only: Option<&BTreeSet<Check>>) -> Results {
             (Check::K3sSupply, _) => k3s_supply(host),
             (Check::Login, _) => login::check(host, &units, &stopped),
             (Check::Peer, _) => Some(network::peer(paths).map_err(|silence| mesh_fault().unwrap_or(silence))),
-            (Check::NewPod, _) if only.is_some() => enabled_k3s.and_then(|unit| new_pod(paths, unit)),
+            (Check::NewPod, _) if !is_baseline => enabled_k3s.and_then(|unit| new_pod(paths, unit)),
             // If the configuration does not load, a check that needs it fails instead of being skipped.
             (Check::Kubernetes | Check::PodTraffic | Check::Channel, Err(failure)) => {
                 Some(Err(Finding::from_message(Severity::Error, Kind::InvalidConfig, "", &failure.text)))
@@ -90,21 +93,22 @@ pub fn run(paths: &Paths, only: Option<&BTreeSet<Check>>) -> Results {
         }
     }
 
-    if let Some(only) = only
+    if let Some(requested) = requested
         && let Ok(config) = &config
         && enabled_k3s.is_some()
     {
-        results.0.extend(workloads(paths, config, only));
+        results.0.extend(workloads(paths, config, requested));
     }
-    results.add_errors(only, || all_findings.clone());
+    results.add_errors(requested, || all_findings.clone());
     results
 }
 
 /// Like [`run`], with the further facts by which a change of settings is judged.
-pub fn examine(paths: &Paths, only: Option<&BTreeSet<Check>>) -> Examination {
+pub fn examine(paths: &Paths, requested: Option<&BTreeSet<Check>>) -> Examination {
     let switch = k3s_binary::switch(paths);
-    let restarts_k3s = only.is_none() && lease::reasons(paths).contains(&Reason::K3sSettings);
-    let results = if restarts_k3s { trial_checks::before_restart(paths, run) } else { run(paths, only) };
+    let is_baseline = requested.is_none();
+    let restarts_k3s = is_baseline && lease::reasons(paths).contains(&Reason::K3sSettings);
+    let results = if restarts_k3s { trial_checks::before_restart(paths, run) } else { run(paths, requested) };
     let findings = sources::unit_findings(paths, &supervisor::fresh_status().unwrap_or_default().units);
     let k3s_failure = findings.into_iter().find(|finding| finding.key == "k3s").map(|finding| finding.text);
     Examination { results, k3s_failure, switch }

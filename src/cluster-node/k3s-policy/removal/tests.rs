@@ -16,6 +16,20 @@ use mesh::{Identity, NodeId, Subnet};
 
 const MACHINES: u8 = 7;
 
+/// Whether a server has seen the removals advance lately.
+#[derive(Clone, Copy, PartialEq)]
+enum Progress {
+    Recent,
+    Stalled,
+}
+
+/// The result of a step, if that is a drain.
+#[derive(Clone, Copy, PartialEq)]
+enum Drain {
+    Succeeds,
+    Fails,
+}
+
 #[derive(Clone)]
 struct Machine {
     id: NodeId,
@@ -134,12 +148,12 @@ impl World {
     }
 
     /// Lets the server `k` decide its next step, which stays pending until [`World::perform`].
-    fn decide(&mut self, k: usize, is_stalled: bool) {
+    fn decide(&mut self, k: usize, progress: Progress) {
         if !self.has_api(k) {
             return;
         }
 
-        let Some(step) = self.view(k).next(is_stalled) else { return };
+        let Some(step) = self.view(k).next(progress == Progress::Stalled) else { return };
         if let Step::Delete(name) = &step {
             let mut after = self.clone();
             after.etcd.remove(&self.named(name));
@@ -148,8 +162,8 @@ impl World {
         self.machines[k].pending.push((step, self.record.clone()));
     }
 
-    /// Performs the last pending step of the server `k`. `drains`: whether a drain succeeds.
-    fn perform(&mut self, k: usize, drains: bool) {
+    /// Performs the last pending step of the server `k`.
+    fn perform(&mut self, k: usize, drain: Drain) {
         let Some((step, read)) = self.machines[k].pending.pop() else { return };
         match step {
             Step::Expel(id) => {
@@ -160,7 +174,7 @@ impl World {
             }
             _ if !self.has_api(k) => {}
             Step::Store(record) | Step::Release(_, record) => self.store(record),
-            Step::Drain(removal, _) => self.store(read.after_drain(&removal, drains, String::new())),
+            Step::Drain(removal, _) => self.store(read.after_drain(&removal, drain == Drain::Succeeds, String::new())),
             Step::Delete(name) => {
                 let target = self.named(&name);
                 assert!(self.to_be_removed.contains(&target), "{name} was to stay");
@@ -216,8 +230,8 @@ impl World {
                     self.machines[k].pending.push((Step::Store(record), Record::default()));
                 }
             }
-            9..17 => self.decide(k, rng.below(4) == 0),
-            17..26 => self.perform(k, rng.below(3) > 0),
+            9..17 => self.decide(k, if rng.below(4) == 0 { Progress::Stalled } else { Progress::Recent }),
+            17..26 => self.perform(k, if rng.below(3) > 0 { Drain::Succeeds } else { Drain::Fails }),
             _ => self.serve(k, j),
         }
     }
@@ -225,8 +239,8 @@ impl World {
     /// Lets the servers work without faults.
     fn settle(&mut self) {
         for k in (0..self.servers).cycle().take(50 * self.servers) {
-            self.decide(k, false);
-            self.perform(k, true);
+            self.decide(k, Progress::Recent);
+            self.perform(k, Drain::Succeeds);
             for j in 0..self.machines.len() {
                 self.serve(k, j);
             }
@@ -291,8 +305,8 @@ fn a_drain_that_never_ends_deletes_nothing_and_delays_no_other_removal() {
     world.store(world.admit(0, 2).unwrap());
 
     for _ in 0..10 {
-        world.decide(0, false);
-        world.perform(0, false);
+        world.decide(0, Progress::Recent);
+        world.perform(0, Drain::Fails);
     }
     let is_terminating = world.nodes[&1];
     assert!(!is_terminating, "the Node was deleted before its drain has ended");
@@ -301,8 +315,8 @@ fn a_drain_that_never_ends_deletes_nothing_and_delays_no_other_removal() {
     // The node goes off. The first stall may be only a reboot, and does not end the wait. The second one does.
     world.machines[1].is_on = false;
     for is_gone in [false, true] {
-        world.decide(0, true);
-        world.perform(0, false);
+        world.decide(0, Progress::Stalled);
+        world.perform(0, Drain::Fails);
         world.settle();
         assert_eq!(world.machines[0].expelled.contains(&1), is_gone);
     }
@@ -312,8 +326,8 @@ fn a_drain_that_never_ends_deletes_nothing_and_delays_no_other_removal() {
 fn repeated_drains_do_not_prolong_the_wait_for_a_silent_node() {
     let mut world = World::new(2);
     let work = |world: &mut World| {
-        world.decide(0, false);
-        world.perform(0, false);
+        world.decide(0, Progress::Recent);
+        world.perform(0, Drain::Fails);
         [0, 1].map(|k| world.view(k).activity())
     };
     world.store(world.admit(0, 2).unwrap());

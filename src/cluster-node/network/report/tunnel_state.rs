@@ -32,13 +32,16 @@ impl State {
     pub const ALL: [State; 5] = [State::Connected, State::Waiting, State::Silent, State::Failed, State::Refused];
 
     pub fn of(peer: &Peer) -> State {
-        match (peer.verified, peer.connected, peer.handshake) {
-            (false, ..) => State::Refused,
-            (true, true, _) => State::Connected,
-            (true, false, _) if peer.status == Status::Failed.word() => State::Failed,
-            (true, false, _) if peer.via.is_some() => State::Silent,
-            (true, false, Some(_)) => State::Silent,
-            (true, false, None) => State::Waiting,
+        if !peer.verified {
+            State::Refused
+        } else if peer.connected {
+            State::Connected
+        } else if peer.status == Status::Failed.word() {
+            State::Failed
+        } else if peer.via.is_some() || peer.handshake.is_some() {
+            State::Silent
+        } else {
+            State::Waiting
         }
     }
 

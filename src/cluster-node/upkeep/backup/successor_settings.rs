@@ -48,8 +48,6 @@ pub struct Successor {
 /// # Errors
 /// The mistakes of the saved files.
 pub fn node_yaml(files: &Files, name: &str, is_invited: bool, is_new_cluster: bool) -> base::Result<Successor> {
-    let stored_form =
-        |content: &[u8]| config::virtual_ip::stored_form(content).map_or(content.to_vec(), |it| it.to_vec());
     let saved = stored_form(files.saved);
     let present = sections(&stored_form(files.present))?;
     let shared = files.shared.map(|shared| sections(&stored_form(shared))).transpose()?;
@@ -75,14 +73,17 @@ pub fn node_yaml(files: &Files, name: &str, is_invited: bool, is_new_cluster: bo
     }
 
     let edited = tree::edit(&saved, |file| {
-        let own_values = file.clone();
+        let saved_sections = file.clone();
         // The values of the saved cluster.yaml apply until the cluster's own file arrives.
         if let Some(shared) = &shared {
             inherited::stand_in(file, shared);
         }
         for key in PRESENT_FIRST {
             let Some(value) = get(&present, key) else { continue };
-            if key.starts_with("roles.") && shared.is_some() && get(&own_values, key).is_none() {
+            // If the predecessor has left a setting of the backup to cluster.yaml, so does the successor.
+            let is_left_to_cluster =
+                key.starts_with("roles.") && shared.is_some() && get(&saved_sections, key).is_none();
+            if is_left_to_cluster {
                 inherited::set_stand_in(file, key, value);
             } else {
                 set(file, key, value.clone());
@@ -91,7 +92,7 @@ pub fn node_yaml(files: &Files, name: &str, is_invited: bool, is_new_cluster: bo
 
         // The disks of both files. For the same mount point, the present file wins.
         let mut disks = Map::new();
-        for source in [&own_values, &present] {
+        for source in [&saved_sections, &present] {
             if let Some(Value::Object(listed)) = get(source, "disks") {
                 disks.extend(listed.clone());
             }
@@ -125,16 +126,16 @@ pub fn node_yaml(files: &Files, name: &str, is_invited: bool, is_new_cluster: bo
         }
     })?;
 
-    let [before, after] =
-        [&saved_file, &present_file].map(|file| serde_json::to_value(&file.config).unwrap_or_default());
-    let left_out = unrestored.into_iter().filter(|key| loses_value(key, &before, &after)).collect();
+    let saved_config = serde_json::to_value(&saved_file.config).unwrap_or_default();
+    let present_config = serde_json::to_value(&present_file.config).unwrap_or_default();
+    let left_out = unrestored.into_iter().filter(|key| loses_value(key, &saved_config, &present_config)).collect();
     Ok(Successor { content, left_out })
 }
 
-/// Whether `before` has a value at `key` that `after` lacks.
-fn loses_value(key: &str, before: &Value, after: &Value) -> bool {
+/// Whether `saved` has a value at `key` that `present` lacks.
+fn loses_value(key: &str, saved: &Value, present: &Value) -> bool {
     let path = format!("/{}", key.replace('.', "/"));
-    before.pointer(&path).is_some_and(|saved| after.pointer(&path) != Some(saved))
+    saved.pointer(&path).is_some_and(|value| present.pointer(&path) != Some(value))
 }
 
 /// An invitation with the key and the addresses that the predecessor has saved.
@@ -142,6 +143,11 @@ fn saved_invitation(manifest: &Manifest) -> base::Result<Vec<u8>> {
     let seeds = Vec::from_iter(manifest.seeds.iter().take(MAX_SEEDS));
     let key = manifest.auth_key.as_ref().ok_or("the backup has no key of the cluster")?;
     Ok(json!({"cluster": {"auth_key": key}, "discovery": {"bootstrap_peers": seeds}}).to_string().into_bytes())
+}
+
+/// `content` in the stored form, or unchanged if it is not converted.
+fn stored_form(content: &[u8]) -> Vec<u8> {
+    config::virtual_ip::stored_form(content).map_or(content.to_vec(), |it| it.to_vec())
 }
 
 fn sections(content: &[u8]) -> base::Result<Map<String, Value>> {

@@ -54,20 +54,24 @@ impl Display for Misnamed {
 /// The name of the file to read, and a warning about the others. Notepad saves `node.yaml.txt`, and a browser
 /// `node (1).yaml`.
 pub fn select(files: &[Listed]) -> (Option<&str>, Option<Misnamed>) {
-    let exact = files.iter().find(|file| file.name.eq_ignore_ascii_case(FILE));
-    let similar = || files.iter().filter(|file| is_similar(&file.name));
-    let newest = similar().max_by_key(|file| file.modified);
+    let similar = files.iter().filter(|file| is_similar(&file.name));
+    let Some(exact) = files.iter().find(|file| file.name.eq_ignore_ascii_case(FILE)) else {
+        let Some(newest) = similar.max_by_key(|file| file.modified) else { return (None, None) };
+        return (Some(newest.name.as_str()), Some(Misnamed::Used(newest.name.clone())));
+    };
+
     // An editor's backup file is not reported. It may look newer if a machine whose clock is behind has rewritten
     // node.yaml.
-    let is_backup = |file: &&Listed| [".bak", "~"].iter().any(|end| file.name.to_ascii_lowercase().ends_with(end));
-    let rival = similar().filter(|file| !is_backup(file)).max_by_key(|file| file.modified);
-
-    let warning = match (exact, newest, rival) {
-        (None, Some(other), _) => Some(Misnamed::Used(other.name.clone())),
-        (Some(exact), _, Some(other)) if other.modified > exact.modified => Some(Misnamed::Newer(other.name.clone())),
+    let newest = similar.filter(|file| !is_editor_backup(&file.name)).max_by_key(|file| file.modified);
+    let warning = match newest {
+        Some(other) if other.modified > exact.modified => Some(Misnamed::Newer(other.name.clone())),
         _ => None,
     };
-    (exact.or(newest).map(|file| file.name.as_str()), warning)
+    (Some(exact.name.as_str()), warning)
+}
+
+fn is_editor_backup(name: &str) -> bool {
+    [".bak", "~"].iter().any(|end| name.to_ascii_lowercase().ends_with(end))
 }
 
 /// Whether a file name resembles node.yaml.
@@ -120,11 +124,12 @@ pub fn choose<'a>(own: Result<&'a [u8], &str>, last_good: Option<&'a [u8]>, has_
 
     let (content, text) = match last_good {
         Some(content) => {
-            let kept = own.map_or("", |own| revoked(&NodeYaml::parse(own), &NodeYaml::parse(content)));
-            (
-                content,
-                format!("{fault}; the last good file is used{kept} until you correct it with 'node-agent config edit'"),
-            )
+            let access_clause = match own {
+                Ok(own) => revoked_access_clause(&NodeYaml::parse(own), &NodeYaml::parse(content)),
+                Err(_) => "",
+            };
+            let remedy = "correct it with 'node-agent config edit'";
+            (content, format!("{fault}; the last good file is used{access_clause} until you {remedy}"))
         }
         None => (own.unwrap_or_default(), fault),
     };
@@ -140,8 +145,9 @@ fn has_section(content: &[u8], name: &str) -> bool {
     tree::parse(content).is_ok_and(|file| file.get(name).is_some_and(|it| !it.is_null()))
 }
 
-/// Names the access that the last good file grants, and that the owner has removed from the bad one.
-fn revoked(own: &NodeYaml, last: &NodeYaml) -> &'static str {
+/// A part of a message. It names the access that the last good file grants, and that the owner has removed from the bad
+/// one. It is empty if there is none.
+fn revoked_access_clause(own: &NodeYaml, last: &NodeYaml) -> &'static str {
     let has_old_ssh_key = last.login.keys.iter().any(|key| !own.login.keys.contains(key));
     let has_old_password = last.login.password_hash.is_some() && last.login.password_hash != own.login.password_hash;
     let has_old_login = has_old_ssh_key || has_old_password;

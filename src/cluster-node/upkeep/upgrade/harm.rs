@@ -183,14 +183,21 @@ impl Harm {
     /// Like [`Harm::culprit`], if the owner has removed what fails: a unit that `is_turned_off`, or a workload without
     /// `results`.
     pub fn culprit_by(&self, results: &Results, is_turned_off: impl Fn(&str) -> bool) -> Option<&Version> {
-        let is_cause = |check: &Check| self.version == self.since && self.causes.contains(check);
-        let is_given_up = |check: &Check| match check {
-            Check::Unit(name) => (self.broken.contains(check) || is_cause(check)) && is_turned_off(name),
+        let has_given_up = self.suspects.iter().any(|check| self.is_given_up(check, results, &is_turned_off));
+        has_given_up.then_some(&self.since)
+    }
+
+    /// Whether `check` has failed, and the owner has removed its unit or workload.
+    fn is_given_up(&self, check: &Check, results: &Results, is_turned_off: impl Fn(&str) -> bool) -> bool {
+        match check {
+            Check::Unit(name) => {
+                let is_cause = self.version == self.since && self.causes.contains(check);
+                (self.broken.contains(check) || is_cause) && is_turned_off(name)
+            }
             // Only a workload that was seen broken counts, since the drain before the rollback also takes pods away.
             Check::Workload(_) => self.broken.contains(check) && !results.0.contains_key(check),
             _ => false,
-        };
-        self.suspects.iter().any(is_given_up).then_some(&self.since)
+        }
     }
 
     /// Tells the owner what still fails.

@@ -94,11 +94,8 @@ impl Redactor {
         let secret = secret.trim();
         self.add_bytes(secret.as_bytes());
 
-        let byte = |at| u8::from_str_radix(secret.get(at..at + 2)?, 16).ok();
-        let hex: Option<Vec<u8>> = (0..secret.len()).step_by(2).map(byte).collect();
-        let decoded = hex.or_else(|| Some(value::bytes(secret).ok()?.to_vec()));
         if secret.len() >= MIN_BASE64_CHARS
-            && let Some(decoded) = decoded
+            && let Some(decoded) = decode_key(secret)
         {
             self.add_bytes(&decoded);
         }
@@ -268,6 +265,24 @@ impl Redactor {
         }
         clean
     }
+}
+
+/// Decodes `text` as hexadecimal, or else as base64.
+fn decode_key(text: &str) -> Option<Vec<u8>> {
+    if let Some(bytes) = decode_hex(text) {
+        return Some(bytes);
+    }
+    let bytes = value::bytes(text).ok()?;
+    Some(bytes.to_vec())
+}
+
+fn decode_hex(text: &str) -> Option<Vec<u8>> {
+    let mut bytes = Vec::new();
+    for at in (0..text.len()).step_by(2) {
+        let digits = text.get(at..at + 2)?;
+        bytes.push(u8::from_str_radix(digits, 16).ok()?);
+    }
+    Some(bytes)
 }
 
 /// Replaces the arguments of a unit's command, unless it runs one of [`OWN_PROGRAMS`].

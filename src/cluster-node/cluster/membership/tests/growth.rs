@@ -228,7 +228,7 @@ fn the_ledger_stays_small_under_churn_and_a_node_that_was_off_throughout_returns
     for at in 0..5 {
         let bytes = network.file_bytes(at);
         assert!(bytes < (60_000 + 1_500 * rounds).min(1_000_000), "{bytes}");
-        assert_eq!(*network.node(at).0.ledger.refused(), expelled);
+        assert_eq!(*network.node(at).0.ledger.expelled_ids(), expelled);
     }
 
     assert_eq!(network.node(4).expel("node3"), Ok(1));
@@ -454,7 +454,7 @@ fn a_new_configured_key_keeps_the_expulsions_if_an_ephemeral_container_restarts_
         network.configure(at, key(9));
     }
     network.assert_members(&[0, 1, 3]);
-    assert!([0, 1, 3].iter().all(|at| network.node(*at).0.ledger.refused().len() == 1));
+    assert!([0, 1, 3].iter().all(|at| network.node(*at).0.ledger.expelled_ids().len() == 1));
 }
 
 #[test]
@@ -843,7 +843,7 @@ fn a_rotation_shuts_out_a_forgotten_signer_and_keeps_its_expulsion() {
     let own = &network.node(1).0;
     assert!(own.ledger.is_expelled(&signer), "{:?}", own.ledger.expelled());
     assert!(own.stored.dormant.is_empty(), "{:?}", own.stored.dormant);
-    assert_eq!(own.ledger.refused().len(), 2);
+    assert_eq!(own.ledger.expelled_ids().len(), 2);
 }
 
 #[test]

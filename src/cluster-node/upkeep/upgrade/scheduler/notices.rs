@@ -62,7 +62,8 @@ impl Scheduler {
 
         let release = self.barred.as_ref().or(self.releases.last())?;
         Some(match self.fleet.rollout(release, ledger) {
-            // The bar may be that of an architecture which no machine has any more.
+            // A release is barred if its version for any architecture is. `release` has only the files for the present
+            // machines, so `Fleet::rollout` misses a rollback on an architecture that no machine has any more.
             Rollout::Waiting(_) | Rollout::Trying(_) if self.barred.is_some() && self.fleet.lacks(release) => {
                 (release, Rollout::Barred)
             }
