@@ -65,9 +65,7 @@ pub fn move_files(
 ) -> io::Result<()> {
     let in_namespace = || {
         fs::create_dir_all(DISK)?;
-        unshare(CloneFlags::CLONE_NEWNS)?;
-        mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_SLAVE, None::<&str>)?;
-        umount2(point, MntFlags::MNT_DETACH)?;
+        remove_guard_for_thread(point)?;
         mount_disk(DISK)?;
 
         let result = transfer(paths, point, disk, is_new);
@@ -80,6 +78,14 @@ pub fn move_files(
         let thread = std::thread::Builder::new().spawn_scoped(scope, in_namespace)?;
         thread.join().unwrap_or_else(|_| Err(io::Error::other("its thread has failed")))
     })
+}
+
+/// Gives this thread a mount namespace of its own, and unmounts the guard of `point` only there.
+fn remove_guard_for_thread(point: &str) -> io::Result<()> {
+    unshare(CloneFlags::CLONE_NEWNS)?;
+    mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_SLAVE, None::<&str>)?;
+    umount2(point, MntFlags::MNT_DETACH)?;
+    Ok(())
 }
 
 /// The work of [`move_files`], in a namespace where `point` has no guard and the disk is on [`DISK`].

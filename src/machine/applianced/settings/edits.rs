@@ -13,7 +13,7 @@ use super::activation::AUTHORIZED_KEYS;
 use super::partition::{Partition, explain};
 use super::state::{self, Lock};
 use super::units::{self, Files};
-use config::NodeYaml;
+use config::{Config, NodeYaml};
 use findings::Kind;
 use node::machine::appliance_status;
 use node::machine::own_units::{COPIED, IMAGE_UNITS, TABLE, TRIAL_FILE};
@@ -48,14 +48,20 @@ fn text(paths: &Paths, path: &str) -> Zeroizing<String> {
 fn is_copy_edited(paths: &Paths, state: &State) -> bool {
     let copy = Zeroizing::new(fs::read(paths.node_yaml()).unwrap_or_default());
     let variables = text(paths, "/proc/1/environ");
-    let variable =
-        |name: &str| variables.split('\0').find_map(|it| Some(it.strip_prefix(name)?.strip_prefix('=')?.to_owned()));
-    let settings = |content: &[u8]| {
-        let mut file = NodeYaml::parse(content);
-        drop(file.apply_environment(variable));
-        (file.config, file.mistakes.len())
-    };
-    *copy != state.effective() && settings(&copy) != settings(state.effective())
+    *copy != state.effective() && parse_with(&copy, &variables) != parse_with(state.effective(), &variables)
+}
+
+/// The settings of a node.yaml with `variables` applied, and the number of its mistakes.
+fn parse_with(content: &[u8], variables: &str) -> (Config, usize) {
+    let mut file = NodeYaml::parse(content);
+    drop(file.apply_environment(|name| variable(variables, name)));
+    (file.config, file.mistakes.len())
+}
+
+/// The value of `name` in `variables`, which has the format of `/proc/PID/environ`.
+fn variable(variables: &str, name: &str) -> Option<String> {
+    let value = variables.split('\0').find_map(|entry| entry.strip_prefix(name)?.strip_prefix('='))?;
+    Some(value.to_owned())
 }
 
 /// Whether `authorized_keys` has exactly the keys of the node.yaml `content`.
