@@ -45,7 +45,9 @@ clippy_of_fuzzer() {
         cargo clippy --quiet --locked --manifest-path "$fuzzer" --target-dir "$target" --examples -- -D warnings
 }
 
-[ $# != 0 ] || set -- format shellcheck dependencies clippy
+if [ $# = 0 ]; then
+    set -- format shellcheck dependencies clippy
+fi
 for lint; do
     case $lint in
     format) check format format ;;

@@ -23,7 +23,9 @@ set -uo pipefail
 self=$(readlink -f "${BASH_SOURCE[0]}")
 case ${1:-} in -h | --help) exec sed -n '2,20s/^# \{0,1\}//p' "$self" ;; esac
 # Makes relative paths absolute, before the directory changes.
-for name in CARGO_TARGET_DIR JOB_TABLE K3S LAB_BIN; do [[ ${!name:-/} == /* ]] || export "$name=$PWD/${!name}"; done
+for name in CARGO_TARGET_DIR JOB_TABLE K3S LAB_BIN; do
+    [[ ${!name:-/} == /* ]] || export "$name=$PWD/${!name}"
+done
 cd "${self%/*/*}" || exit 70
 say() { printf 'run: %s\n' "$*"; }
 fail() {
@@ -76,7 +78,9 @@ for name in "${seed_variables[@]}"; do export "$name=${!name:-1}"; done
 declare -A lacking
 obstacle() {
     local need
-    for need in $(needs_of "$1"); do [[ $need == *\? ]] || echo "${lacking[$need]:-}"; done | grep . | head -n 1
+    for need in $(needs_of "$1"); do
+        [[ $need == *\? ]] || echo "${lacking[$need]:-}"
+    done | grep . | head -n 1
 }
 
 # Removes from $selected the jobs that this host cannot run, and names them. With NEED=all the run ends at the first.
@@ -102,7 +106,9 @@ install_needs() {
 
     for need in $(needs_of "${selected[@]}"); do
         missing=$(missing_packages ${packages[${need%\?}]} | paste -s -d ' ')
-        [ -z "$missing" ] || lacking[$need]="it needs the packages $missing"
+        if [ -n "$missing" ]; then
+            lacking[$need]="it needs the packages $missing"
+        fi
     done
 }
 
@@ -120,7 +126,9 @@ resume() {
     local index digest
     journal=$logs/journal-$words digest=$(fingerprint)
     if [ "$(head -n 1 "$journal" 2>/dev/null)" != "$digest" ]; then
-        [ ! -e "$journal" ] || say "starting anew: the sources or the variables have changed since the interrupted run"
+        if [ -e "$journal" ]; then
+            say "starting anew: the sources or the variables have changed since the interrupted run"
+        fi
         echo "$digest" >"$journal"
         return
     fi
@@ -135,7 +143,9 @@ resume() {
 interrupted() {
     trap '' INT TERM HUP
     end_groups "${running[@]}"
-    [ -z "$journal" ] || say "interrupted; 'tests/run.sh $words' continues here"
+    if [ -n "$journal" ]; then
+        say "interrupted; 'tests/run.sh $words' continues here"
+    fi
     give_back "$PWD"
     exit 130
 }
@@ -159,7 +169,9 @@ esac
 words=$*
 for word in "${@:-quick}"; do
     found=$(jobs_of "$word") || fail "there is no job, tier or subject $word; 'tests/run.sh --list all' names the jobs" 64
-    for job in $found; do is_among "$job" "${selected[@]}" || selected+=("$job"); done
+    for job in $found; do
+        is_among "$job" "${selected[@]}" || selected+=("$job")
+    done
 done
 
 # The job `unit` belongs to every subject, and runs only the tests of those that were named.
@@ -187,17 +199,23 @@ idle_before=$(idle_seconds)
 skip_impossible
 install_needs
 skip_impossible
-[ "$(id -u)" != 0 ] || vacate_root_cgroup
+if [ "$(id -u)" = 0 ]; then
+    vacate_root_cgroup
+fi
 run_jobs "${selected[@]}"
 
 read -r passed failed skipped < <(awk '{ ok += $3; bad += $4; skipped += $5 } END { print ok, bad, skipped }' "$logs/results")
-[ -z "$journal" ] || rm "$journal"
+if [ -n "$journal" ]; then
+    rm "$journal"
+fi
 
 # A test leaves its directory if that has mounts. After a failure the directories stay, to be looked at.
 for directory in /var/tmp/clusteros-[0-9]*; do
     owner=${directory#/var/tmp/clusteros-}
     # The directories of tests that still run stay, too, and so do those of other users.
-    [ "$failed" != 0 ] || [ -e "/proc/${owner%%-*}" ] || [ ! -O "$directory" ] || rm -rf --one-file-system "$directory"
+    if [ "$failed" = 0 ] && [ ! -e "/proc/${owner%%-*}" ] && [ -O "$directory" ]; then
+        rm -rf --one-file-system "$directory"
+    fi
 done
 
 echo

@@ -43,7 +43,9 @@ until is_over; do
     seeded_check twenty LAB_NIGHTLY=1 CHECKS='@(up|twenty)' tests/lab/run.sh
     seeded_check month WEEK_NODES=9 WEEK_DAYS=30 "${simulate[@]}" together all_are_together
 
-    [ "$passed" != "$before" ] || break
+    if [ "$passed" = "$before" ]; then
+        break
+    fi
     # A step uses up to 100,000 seeds in a row.
     seed=$((seed + 100000))
 done

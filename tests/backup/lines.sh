@@ -256,7 +256,9 @@ starts_at_most() {
 # With the settings there are four sources. The first run creates the repository, and the last checks and prunes it.
 few_starts() {
     local volume
-    for volume in a b c; do put "$storage/pvc-1_default_$volume" data || return; done
+    for volume in a b c; do
+        put "$storage/pvc-1_default_$volume" data || return
+    done
     rm -r server/n1 || return
     configure '  keep_daily: 1' '  keep_weekly: 0' '  keep_monthly: 0' || return
     clock '9 days ago' || return

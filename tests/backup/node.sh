@@ -157,7 +157,11 @@ clock() { date -u -d "$1" '+%F %T' >clock; }
 scene() (
     local disk
     ! mountpoint -q "$root" || umount --lazy "$root" || exit
-    for disk in computers/*; do [ ! -d "$disk" ] || umount --lazy "$disk" || exit; done
+    for disk in computers/*; do
+        if [ -d "$disk" ]; then
+            umount --lazy "$disk" || exit
+        fi
+    done
     rm -rf computers server breaks clock fatal-start starts || exit
     mkdir server || exit
     cp -r "$here/empty" server/n1 || exit

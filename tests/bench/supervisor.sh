@@ -62,7 +62,9 @@ END
     sample 'time to the first start, µs' $(($(sort -n starts | sed -n 1p) - $(<began)))
     init=$(pgrep -P $!) pids=$(pgrep -P "$init")
     # The memory of PID 1 and its children counts, without that of the ten programs.
-    for pid in $init $pids; do grep -qxE 'sleep|bash' "/proc/$pid/comm" || memory+=("/proc/$pid/smaps_rollup"); done
+    for pid in $init $pids; do
+        grep -qxE 'sleep|bash' "/proc/$pid/comm" || memory+=("/proc/$pid/smaps_rollup")
+    done
     sample 'memory with code (PSS), kB' "$(awk '$1 == "Pss:" { sum += $2 } END { print sum }' "${memory[@]}")"
     sample 'private dirty memory, kB' "$(awk '$1 == "Private_Dirty:" { sum += $2 } END { print sum }' "${memory[@]}")"
     calls=$(time_calls)

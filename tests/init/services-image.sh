@@ -77,7 +77,9 @@ start() {
     awk -v wanted="$1" '/^```toml/ { number++; inside = 1; next } /^```/ { inside = 0 } inside && number == wanted' \
         "$repo/src/docs/reference/recipes.md" >"$root/etc/cluster-os/units.toml"
     rm -rf "${root:?}"/run/* "$root/etc/cluster-os/units.d"
-    [ -z "${2:-}" ] || install -D /dev/stdin "$root/etc/cluster-os/units.d/changes.toml" <<<"$2"
+    if [ -n "${2:-}" ]; then
+        install -D /dev/stdin "$root/etc/cluster-os/units.d/changes.toml" <<<"$2"
+    fi
     podman run --detach --name services --ulimit nofile=1024:1024 --ulimit nproc=1000:1000 --systemd=false --network none --tmpfs /run:exec \
         --rootfs "$root" /usr/bin/clusteros-init --budget 50s || return
     init=$(podman inspect --format '{{.State.Pid}}' services)

@@ -49,7 +49,11 @@ check() {
 }
 
 # `step NAME FUNCTION [ARG...]` is a `check` that builds on those before it. It does not run once one has failed.
-step() { [ "$failed" != 0 ] || check "$@"; }
+step() {
+    if [ "$failed" = 0 ]; then
+        check "$@"
+    fi
+}
 
 # `run_traced COMMAND...` sets check_status, and writes each command that runs to $checks/trace, with its values.
 run_traced() {
@@ -117,7 +121,9 @@ explain_failure() {
 
     printf 'not ok %s: %s\n' "$1" "${reason:-it has ended with status $check_status}"
     {
-        [ -z "$place" ] || quote_lines 'ended at' "${place%:}"
+        if [ -n "$place" ]; then
+            quote_lines 'ended at' "${place%:}"
+        fi
         quote_lines failed "${failed_lines[@]}" | grep -vF " $place " || true
         tail -n 1 "$checks/timeouts" | cut -c 1-300
         tail -n 40 "$checks/output"
@@ -157,7 +163,9 @@ because() {
 # `has TEXT PART...` checks that TEXT contains each PART.
 has() {
     local part
-    for part in "${@:2}"; do [[ $1 == *"$part"* ]] || because "\"$part\" is not in: $1" || return; done
+    for part in "${@:2}"; do
+        [[ $1 == *"$part"* ]] || because "\"$part\" is not in: $1" || return
+    done
 }
 
 # `says TEXT COMMAND...` passes if COMMAND prints TEXT, whatever its status.
@@ -181,7 +189,9 @@ within() {
     shift
     until asked_us=${EPOCHREALTIME/./} && "$@"; do
         if [ "$SECONDS" -ge "$end" ]; then
-            [ -z "${check_pid:-}" ] || echo "not within $within_seconds s: $*" >>"$checks/timeouts"
+            if [ -n "${check_pid:-}" ]; then
+                echo "not within $within_seconds s: $*" >>"$checks/timeouts"
+            fi
             return 1
         fi
         # Twice the microseconds of the attempt, as milliseconds.

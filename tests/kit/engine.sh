@@ -57,7 +57,9 @@ engine_stop() {
     wait "$holder" 2>/dev/null || true
     holder=
     for cgroup in /sys/fs/cgroup/*/"$engine_cgroup" /sys/fs/cgroup/"$engine_cgroup"; do
-        [ ! -d "$cgroup" ] || within 5 empty_cgroup "$cgroup"
+        if [ -d "$cgroup" ]; then
+            within 5 empty_cgroup "$cgroup"
+        fi
     done
     rm -rf --one-file-system "${engine:?}"
 }

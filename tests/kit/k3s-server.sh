@@ -35,8 +35,13 @@ release_k3s() (
 # `k3s_channels NAME=VERSION...` writes the answer of the channel server, and the releases that it names. VERSION
 # is empty for a channel without a release.
 k3s_channels() {
-    local pair
-    for pair; do [[ $pair == *= || -e $k3s_web/download/${pair#*=} ]] || release_k3s "${pair#*=}" || return; done
+    local pair release
+    for pair; do
+        release=${pair#*=}
+        if [[ -n $release && ! -e $k3s_web/download/$release ]]; then
+            release_k3s "$release" || return
+        fi
+    done
     jq --null-input '{type: "collection", resourceType: "channels", data: [$ARGS.positional[] | split("=") |
         {id: .[0], type: "channel", name: .[0], latest: .[1]} | del(.latest | select(. == ""))]}' --args "$@" >"$k3s_web/channels"
 }

@@ -28,7 +28,7 @@ read_guide() {
         :*'```'*) fence=${line##*\`} ;;
         *:*'```') fence='' ;;
         sh:*) commands[block]+=$line$'\n' ;;
-        text:*) [ -z "$block" ] || outputs[block]+=$line$'\n' ;;
+        text:*) if [ -n "$block" ]; then outputs[block]+=$line$'\n'; fi ;;
         :?*)
             block=''
             while [[ $line =~ $code ]]; do

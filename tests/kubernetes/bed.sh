@@ -130,9 +130,13 @@ bed_serve() {
 bed_down() {
     local k
     for k in $(seq 20); do
-        [ ! -e "$LAB_STATE/node$k/pid" ] || bed_kill "$k"
+        if [ -e "$LAB_STATE/node$k/pid" ]; then
+            bed_kill "$k"
+        fi
     done
-    [ ! -e "/run/netns/${LAB_BRIDGE}r" ] || remove_host "${LAB_BRIDGE}r"
+    if [ -e "/run/netns/${LAB_BRIDGE}r" ]; then
+        remove_host "${LAB_BRIDGE}r"
+    fi
     lab down --purge
 }
 

@@ -17,7 +17,9 @@ BED_SERVERS=3 BED_ADDONS=1
 address=${LAB_NET%.*}.50 client=${LAB_BRIDGE}c requests=$LAB_STATE/requests queries=$LAB_STATE/queries
 apps=(app=web k8s-app=kube-dns app.kubernetes.io/name=traefik)
 senders=() status=0
-[ "$#" != 0 ] || set -- drain agent server etcd-leader leader
+if [ "$#" = 0 ]; then
+    set -- drain agent server etcd-leader leader
+fi
 
 fail() { echo "not ok: $*" && exit 1; }
 # Prints the milliseconds since the boot.
@@ -84,7 +86,9 @@ move_replicas() {
             "--namespace=\(.namespace) \(.name)"')
         kube delete pod "${pod% *}" "${pod#* }" --wait=false || return
     done
-    for app in "${apps[@]}"; do eventually "$generous" are_apart "$app" "$1" || return; done
+    for app in "${apps[@]}"; do
+        eventually "$generous" are_apart "$app" "$1" || return
+    done
     kube uncordon -l kubernetes.io/hostname
 }
 
@@ -130,7 +134,9 @@ restart() {
             eventually "$generous" serves "$1" &&
             eventually "$generous" is_ready "$1"
     } || fail "node$1 is not back"
-    for app in "${apps[@]}"; do eventually "$generous" are_apart "$app" || fail "$app runs on: $(replicas "$app")"; done
+    for app in "${apps[@]}"; do
+        eventually "$generous" are_apart "$app" || fail "$app runs on: $(replicas "$app")"
+    done
 }
 
 # --- the measurements ----------------------------------------------------------------------------------------------
@@ -194,8 +200,12 @@ set_up() {
             web_up web 2 &&
             kube create ingress web '--rule=/*=web:80'
     } >/dev/null || fail "the bed is not up"
-    for app in "${apps[@]}"; do eventually "$generous" are_apart "$app" || fail "$app runs on: $(replicas "$app")"; done
-    for k in 1 2 3 4; do eventually "$generous" serves "$k" || fail "node$k does not serve port 80"; done
+    for app in "${apps[@]}"; do
+        eventually "$generous" are_apart "$app" || fail "$app runs on: $(replicas "$app")"
+    done
+    for k in 1 2 3 4; do
+        eventually "$generous" serves "$k" || fail "node$k does not serve port 80"
+    done
 
     (umask 077 && on 1 node-agent kubeconfig >"$LAB_STATE/kubeconfig")
     grep -q "https://$address:6443" "$LAB_STATE/kubeconfig" || fail "the kubeconfig is not for $address"

@@ -6,7 +6,9 @@
 set -euo pipefail
 
 BED=${BED:-closbed}
-[ "${1:-}" != inside ] || BED=${BED:0:9}i
+if [ "${1:-}" = inside ]; then
+    BED=${BED:0:9}i
+fi
 # shellcheck source=tests/kubernetes/bed.sh
 . "$(dirname "$0")/bed.sh"
 fail() {

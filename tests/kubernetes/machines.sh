@@ -47,7 +47,9 @@ has_booted() { [[ $(xargs <"$LAB_STATE/node$1/over/upper/esp/boots") == *"$2" ]]
 powered() {
     local k
     for k in 1 2; do
-        [ ! -e "$LAB_STATE/node$k/exit" ] || { bed_kill "$k" && lab start "$k"; }
+        if [ -e "$LAB_STATE/node$k/exit" ]; then
+            bed_kill "$k" && lab start "$k"
+        fi
     done
     "$@"
 }

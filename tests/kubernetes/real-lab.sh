@@ -93,8 +93,12 @@ write_support() {
     mkdir -p "$out" || return
     for dir in "$LAB_STATE"/node?; do
         name=${dir##*/}
-        [ ! -e "$dir/pid" ] || on "$name" timeout 120 node-agent support - >"$out/$name-support.tar"
-        [ ! -e "$dir/console.log" ] || cp "$dir/console.log" "$out/$name.log"
+        if [ -e "$dir/pid" ]; then
+            on "$name" timeout 120 node-agent support - >"$out/$name-support.tar"
+        fi
+        if [ -e "$dir/console.log" ]; then
+            cp "$dir/console.log" "$out/$name.log"
+        fi
     done
     give_back "$repo"
     echo "# the support archives and the logs are in $out"
@@ -150,7 +154,9 @@ settle() {
     servers=$(printf '%s\n' "$@" | grep -c '[123]')
     await "$((end - SECONDS))" is "$servers" voters "$1" || return
     await "$((end - SECONDS))" nodes_are "$@" || return
-    for k; do await "$generous" on "$k" node-agent status --check || return; done
+    for k; do
+        await "$generous" on "$k" node-agent status --check || return
+    done
 }
 
 # `findings K [KIND]` prints the findings of node K.

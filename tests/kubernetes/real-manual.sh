@@ -82,7 +82,9 @@ invite() {
 cut_all_power() {
     local k
     for k in 1 2 3 4 5; do
-        [ ! -e "$LAB_STATE/node$k/pid" ] || bed_kill "$k"
+        if [ -e "$LAB_STATE/node$k/pid" ]; then
+            bed_kill "$k"
+        fi
     done
 }
 
@@ -222,7 +224,9 @@ manual_whole_shutdown() {
     done
 
     # Step 3
-    for k in 1 3 4 2; do lab start "$k" || return; done
+    for k in 1 3 4 2; do
+        lab start "$k" || return
+    done
     await "$generous" is 'node1 node2 node3 node4' healthy_nodes || return
     await "$generous" nodes_are 1 2 3 4 || return
     await "$generous" is 'first second' rows || return
@@ -345,7 +349,9 @@ manual_new_cluster() {
     await "$generous" is 'saved shutdown' notes 1 || return
     read_guide reference/backup 'Snapshots of etcd'
     take 'delete node' || return
-    for old in node1 renamed node3; do await "$generous" in_node 1 "$typed $old" || return; done
+    for old in node1 renamed node3; do
+        await "$generous" in_node 1 "$typed $old" || return
+    done
     lab stop 1 || return
     lab start 1 || return
     await "$generous" nodes_are 1 || return

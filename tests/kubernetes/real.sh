@@ -53,7 +53,9 @@ BED=${BED:-closreal}
 # shellcheck source=tests/kubernetes/real-manual.sh
 . "$bed_sources/real-manual.sh"
 # Unlike the other tests, this one asks for k3s's releases.
-[ "$BUILD_K3S_LIST" != none ] || unset BUILD_K3S_LIST
+if [ "$BUILD_K3S_LIST" = none ]; then
+    unset BUILD_K3S_LIST
+fi
 
 # --- 1. three servers ----------------------------------------------------------------------------------------------
 
@@ -112,7 +114,9 @@ serves() { for _ in {1..10}; do has_page "$1" || return; done; }
 all_serve() {
     local k
     await "$generous" are_apart app=web || return
-    for k; do await "$generous" serves "$k" || return; done
+    for k; do
+        await "$generous" serves "$k" || return
+    done
 }
 
 app() {
@@ -120,7 +124,9 @@ app() {
     deploy_web || return
     all_serve 1 2 3 || return
     measure_cpu "$quiet" 1 2 3 >"$checks/figures" || return
-    for k in 1 2 3; do is '' findings "$k" || return; done
+    for k in 1 2 3; do
+        is '' findings "$k" || return
+    done
 }
 
 # --- 3. a volume, and its backup -----------------------------------------------------------------------------------
@@ -227,7 +233,9 @@ patch_release() {
     await 1200 is "$version $version $version" kubelet_versions || return
 
     # The last node is still on trial, and may go back.
-    for k in 1 2 3; do await "$very_generous" is '' findings "$k" k3s_binary || return; done
+    for k in 1 2 3; do
+        await "$very_generous" is '' findings "$k" k3s_binary || return
+    done
     is "$version $version $version" kubelet_versions || return
     settle "$generous" 1 2 3 || return
     start_new_pods

@@ -83,7 +83,9 @@ web_down() { kube delete deployment,service "$1" --cascade=foreground --timeout=
 show_logs() {
     local log
     for log in "$LAB_STATE"/node?/console.log "$LAB_STATE"/node?/rancher/lib/k3s/logs/*.log; do
-        [ ! -s "$log" ] || tail -n 15 "$log" | cut -c 1-300 | sed "s,^,# ${log#"$LAB_STATE"/}: ,"
+        if [ -s "$log" ]; then
+            tail -n 15 "$log" | cut -c 1-300 | sed "s,^,# ${log#"$LAB_STATE"/}: ,"
+        fi
     done
 }
 
@@ -105,7 +107,7 @@ if [ -z "${BED_KEEP:-}" ]; then
     bed_down >/dev/null 2>&1
 fi
 CHECKS='*' check parts "$bed_sources/pack.sh"
-[ "$failed" != 0 ] || CHECKS='*' check all-nodes-are-ready bed_up
+CHECKS='*' step all-nodes-are-ready bed_up
 for scenario in "${scenarios[@]}"; do
     # After a failure the bed is in an unknown state, and each further check would wait for its timeout.
     [ "$failed" = 0 ] || break

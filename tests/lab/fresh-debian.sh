@@ -52,7 +52,9 @@ install_debian() {
     printf '127.0.0.1 localhost %s\n' "$(uname -n)" | cat - /etc/hosts >"$root/etc/hosts"
     # A host behind a proxy that inspects TLS has its CA there.
     mkdir -p "$root/usr/local/share"
-    [ ! -d /usr/local/share/ca-certificates ] || cp -R /usr/local/share/ca-certificates "$root/usr/local/share/"
+    if [ -d /usr/local/share/ca-certificates ]; then
+        cp -R /usr/local/share/ca-certificates "$root/usr/local/share/"
+    fi
 
     # The user's answers to the questions of apt and sudo.
     echo 'APT::Get::Assume-Yes "true";' >"$root/etc/apt/apt.conf.d/answers"
@@ -138,8 +140,8 @@ all_is_typed() {
 # Descriptor 3 is for output that is not the result of a check.
 exec 3>&1
 check debian install_debian
-[ "$failed" != 0 ] || check boot boot
-[ "$failed" != 0 ] || check prerequisites prerequisites
+step boot boot
+step prerequisites prerequisites
 if [ "$failed" = 0 ]; then
     check install installs
     check examples as_owner tests/init/readme.sh

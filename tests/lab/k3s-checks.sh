@@ -30,7 +30,9 @@ export GOGC=off
 mkfifo /tmp/never && exec {never}<>/tmp/never
 sleep() { read -r -t "$1" -u "$never" || true; }
 kill_node() {
-    [ ! -e /run/node1.pid ] || kill -KILL "$(</run/node1.pid)"
+    if [ -e /run/node1.pid ]; then
+        kill -KILL "$(</run/node1.pid)"
+    fi
     rm -f /run/node1.pid /var/log/node1
 } 2>/dev/null
 
@@ -49,7 +51,11 @@ refusal='node-agent: error: unable to start k3s: '
 said() {
     local content='' text
     read -r -d '' content </var/log/node1
-    for text; do [[ $content != *"$text"* ]] || return 0; done
+    for text; do
+        if [[ $content == *"$text"* ]]; then
+            return 0
+        fi
+    done
     return 1
 } 2>/dev/null
 has_k3s_started() { said 'k3s stand-in is up and running'; }

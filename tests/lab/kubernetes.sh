@@ -172,8 +172,12 @@ returns() {
 # Each server has its turn as the last one to stop and the first one to start, when it has no quorum.
 stops_and_starts() {
     local k
-    for k in 2 1 3; do lab stop "node$k" || return; done
-    for k in 3 2 1; do lab start "node$k" || return; done
+    for k in 2 1 3; do
+        lab stop "node$k" || return
+    done
+    for k in 3 2 1; do
+        lab start "node$k" || return
+    done
     answers
 }
 

@@ -317,7 +317,9 @@ impostor_node() {
 
 all_have_four_peers() {
     local k
-    for k in "${nodes[@]}"; do has_four_peers "$k" || return; done
+    for k in "${nodes[@]}"; do
+        has_four_peers "$k" || return
+    done
 }
 
 impostor_other_name() {

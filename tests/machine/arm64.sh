@@ -102,14 +102,18 @@ init_image() {
     has "$(qemu-aarch64 "$root/clusteros-init" --version)" clusteros-init
 }
 
-[ "$scope" != u-boot ] || export APPLIANCE_FIRMWARE='u-boot uefi' kernel=linux-image-arm64
+if [ "$scope" = u-boot ]; then
+    export APPLIANCE_FIRMWARE='u-boot uefi' kernel=linux-image-arm64
+fi
 check programs programs
-[ "$failed" != 0 ] || check disks disks
-[ "$failed" != 0 ] || check arm64-and-amd64-form-a-mesh mesh
+step disks disks
+step arm64-and-amd64-form-a-mesh mesh
 if [ "$failed" = 0 ] && [ "$scope" != mesh ]; then
     check another-architecture-is-refused refusals
     check arm64-rolls-back rolls_back
     check one-command-upgrades-both both
 fi
-[ "$scope" != all ] || check the-image-of-the-init-has-both init_image
+if [ "$scope" = all ]; then
+    check the-image-of-the-init-has-both init_image
+fi
 summary

@@ -264,22 +264,24 @@ restores_the_machine() {
 
 check disk first
 check parts prepare
-[ "$failed" != 0 ] || check begins-by-itself begins_by_itself
+step begins-by-itself begins_by_itself
 for round in $(seq "${ROUNDS:-10}"); do
-    [ "$failed" != 0 ] || check "saves-a-running-database-$round" saves_a_running_database
+    step "saves-a-running-database-$round" saves_a_running_database
     # Keeps the number of rows after the first round.
     [ -n "${first_rows:-}" ] || first_rows=${last_rows:-}
 done
 if [ "${1:-}" = pause ]; then
-    [ "$failed" != 0 ] || check pauses-briefly pauses_briefly "$first_rows"
-    [ ! -e "$run/pause" ] || echo "# the longest pause was $(<"$run/pause") s"
+    step pauses-briefly pauses_briefly "$first_rows"
+    if [ -e "$run/pause" ]; then
+        echo "# the longest pause was $(<"$run/pause") s"
+    fi
     summary
     exit
 fi
-[ "$failed" != 0 ] || check survives-a-power-cut survives_a_power_cut
-[ "$failed" != 0 ] || check overflows overflows
-[ "$failed" != 0 ] || check restores restores
-[ "$failed" != 0 ] || check restores-mounted-directories restores_mounted_directories
-[ "$failed" != 0 ] || check restores-the-machine restores_the_machine
-[ "$failed" != 0 ] || check releases-the-further-disk releases_the_further_disk
+step survives-a-power-cut survives_a_power_cut
+step overflows overflows
+step restores restores
+step restores-mounted-directories restores_mounted_directories
+step restores-the-machine restores_the_machine
+step releases-the-further-disk releases_the_further_disk
 summary

@@ -38,7 +38,9 @@ is_told() {
 }
 all_run() {
     local k
-    for k in 1 2 3; do has "$(appliance exec "$k" node-agent status)" "system     $1" || return; done
+    for k in 1 2 3; do
+        has "$(appliance exec "$k" node-agent status)" "system     $1" || return
+    done
 }
 
 cluster() {

@@ -90,6 +90,6 @@ vlan() {
 
 check disk first
 for name in dead_clocks time_server peer_time local_time no_route vlan; do
-    [ "$failed" != 0 ] || check "${name//_/-}" "$name"
+    step "${name//_/-}" "$name"
 done
 summary

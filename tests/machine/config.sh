@@ -208,7 +208,7 @@ virtual_ip() {
 }
 
 check disk first
-[ "$failed" != 0 ] || check start start
+step start start
 if [ "$failed" = 0 ]; then
     check the-build-refuses-a-bad-file build_refuses
     check a-harmless-change-is-stored harmless

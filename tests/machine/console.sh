@@ -213,7 +213,7 @@ button() {
 }
 
 check disk first
-[ "$failed" != 0 ] || check start start
+step start start
 if [ "$failed" = 0 ]; then
     check grub-says-that-it-loads shows 'Loading ClusterOS'
     check the-page page

@@ -77,6 +77,6 @@ orderly_reboot() {
 }
 
 for name in image first_boot one_crash two_crashes next_boot kernel_panic orderly_reboot; do
-    [ "$failed" != 0 ] || check "${name/_/-}" "$name"
+    step "${name/_/-}" "$name"
 done
 summary

@@ -61,8 +61,9 @@ first_start() {
     is_whole || return
     start || return
     inside node-agent info >"$run/before" || return
-    [ -z "$announced_id" ] || grep -qF "$announced_id" "$run/before" ||
-        because "it was $announced_id, and is another node now"
+    if [ -n "$announced_id" ]; then
+        grep -qF "$announced_id" "$run/before" || because "it was $announced_id, and is another node now"
+    fi
 }
 
 later_start() {
@@ -125,7 +126,7 @@ systems() {
 check disk systems
 for ((round = 1; round <= ${1:-9} && failed == 0; round++)); do
     for moment in first_start later_start running keeping upgrade ending; do
-        [ "$failed" != 0 ] || check "${moment/_/-}-$round" "$moment"
+        step "${moment/_/-}-$round" "$moment"
     done
 done
 summary

@@ -78,7 +78,9 @@ refusals() {
     await_status '/dev/sda has no file system' || return
     await_status 'unable to mount /srv/late (label data): it is missing' || return
     finds 'unable to mount /srv/late' || return
-    for point in /mnt/used /mnt/half /var/lib/longhorn /srv/late; do takes_no_writes "$point" || return; done
+    for point in /mnt/used /mnt/half /var/lib/longhorn /srv/late; do
+        takes_no_writes "$point" || return
+    done
 }
 
 xfs() {

@@ -13,7 +13,9 @@ set -uo pipefail
 # shellcheck source=tests/machine/machines.sh
 . "$(dirname "${BASH_SOURCE[0]}")/machines.sh"
 roots=${DEBIAN_ROOTS:-$run/roots}
-[ $# != 0 ] || set -- bookworm trixie
+if [ $# = 0 ]; then
+    set -- bookworm trixie
+fi
 
 # `version FILE` prints the version of the image $run/FILE.
 version() { sed -n '1s/^# ClusterOS //p' "$run/$1.packages"; }
@@ -39,7 +41,9 @@ build_on() {
     unshare --mount --pid --fork --mount-proc="$root/proc" chroot "$root" env -i PATH=/usr/bin:/usr/sbin LAB_BIN=/programs \
         APPLIANCE_KEY=/out/key.pem APPLIANCE_IMAGE=/out/image APPLIANCE_KERNEL="$APPLIANCE_KERNEL" \
         APPLIANCE_WORDS=norandmaps /sources/images/appliance/disk/build || return
-    for suffix in '' .upgrade .packages; do mv "$root/out/image$suffix" "$run/$2$suffix" || return; done
+    for suffix in '' .upgrade .packages; do
+        mv "$root/out/image$suffix" "$run/$2$suffix" || return
+    done
 }
 
 # `files RELEASE` prints the checksums of the files on both partitions of that image, and of those in its initramfs.

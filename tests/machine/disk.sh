@@ -26,7 +26,9 @@ build_upgrades() {
 
 identities() {
     local k
-    for k in 1 2 3; do appliance exec "$k" node-agent info || return; done
+    for k in 1 2 3; do
+        appliance exec "$k" node-agent info || return
+    done
 }
 same_nodes() {
     identities >"$run/after" 2>&1

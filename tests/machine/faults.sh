@@ -192,7 +192,7 @@ hung() {
 }
 
 check disk first --k3s "$run/k3s"
-[ "$failed" != 0 ] || check start first_start
+step start first_start
 if [ "$failed" = 0 ]; then
     { hang && : >"$run/restarted"; } >"$run/hung" 2>&1 &
     hanging=$!

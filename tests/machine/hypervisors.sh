@@ -42,7 +42,9 @@ boot() {
         volume=(-drive "if=none,id=volume,format=raw,file=$run/volume")
     fi
 
-    [ -z "${qemu:-}" ] || end_jobs "$qemu"
+    if [ -n "${qemu:-}" ]; then
+        end_jobs "$qemu"
+    fi
     : >"$run/node1/console.log"
     nsenter -t "$namespace" -n "$repo/images/appliance/qemu" amd64 -m 1024 -device VGA \
         -serial "file:$run/node1/console.log" -drive "if=none,id=disk,format=raw,file=$run/disk" "${volume[@]}" \
@@ -103,7 +105,9 @@ proxmox() {
 }
 guest_agent() {
     # A new client's request may reach the agent before the notice that the client has connected, so this repeats it.
-    for _ in {1..100}; do agent ping '.return == {}' || return; done
+    for _ in {1..100}; do
+        agent ping '.return == {}' || return
+    done
     agent_answers 10.0.2.20 || return
     agent_freezes
 }
@@ -196,5 +200,5 @@ drivers() {
 [ $# != 0 ] ||
     set -- proxmox guest_agent forgotten_freeze killed_agent agent_shutdown changed_volume libvirt virtualbox drivers strange_volume
 check disk prepare
-for name; do [ "$failed" != 0 ] || check "${name//_/-}" "$name"; done
+for name; do step "${name//_/-}" "$name"; done
 summary

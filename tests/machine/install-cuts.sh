@@ -73,6 +73,8 @@ for ((round = 1; round <= ${1:-20} && failed == 0; round++)); do
         check "moving-$round" cut_power prepared 'moving this node to' 2
     fi
 done
-[ "$failed" != 0 ] || check disk-without-stick alone
-[ ! -e "$run/moments" ] || sort "$run/moments" | uniq -c
+step disk-without-stick alone
+if [ -e "$run/moments" ]; then
+    sort "$run/moments" | uniq -c
+fi
 summary

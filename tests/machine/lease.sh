@@ -58,14 +58,18 @@ router() {
     server=$!
 }
 stop_router() {
-    [ -z "$server" ] || end_jobs "$server"
+    if [ -n "$server" ]; then
+        end_jobs "$server"
+    fi
     server=
 }
 # `unit ETH0 [KEYS [LINKS]]` restarts the unit with these settings for eth0, and more keys and interfaces. A veth
 # interface is no NIC, so it is only used if node.yaml names it.
 daemon=
 unit() {
-    [ -z "$daemon" ] || end_jobs "$daemon"
+    if [ -n "$daemon" ]; then
+        end_jobs "$daemon"
+    fi
     echo "network: {links: {eth0: {$1}${3:-}}, ${2:-}}" >$root/etc/cluster-os/node.yaml
     chroot $root /usr/bin/applianced dhcp >>/run/said 2>&1 &
     daemon=$!
@@ -174,7 +178,9 @@ another_static() {
     soon no has_address fd03::7/64 || return
     soon has_mtu 1500 || return
     soon resolves '' || return
-    for route in default 10.5.0.0/16 10.6.0.0/16 fd05::/64 fd06::/64; do soon no has_route $route || return; done
+    for route in default 10.5.0.0/16 10.6.0.0/16 fd05::/64 fd06::/64; do
+        soon no has_route $route || return
+    done
 
     ip link add eth9 type veth peer name wall netns router || return
     soon reports_nothing || return
@@ -230,16 +236,18 @@ no_address() {
 
 # Each check begins with the state that the one before has left.
 check an-address-by-dhcp first
-[ "$failed" != 0 ] || check routes-mtu-and-search-domains options
-[ "$failed" != 0 ] || check option-249 microsoft_routes
-[ "$failed" != 0 ] || check the-address-stays-without-a-router router_off
-[ "$failed" != 0 ] || check a-router-outside-the-subnet another_router
-[ "$failed" != 0 ] || check dhcp-to-static to_static
-[ "$failed" != 0 ] || check static-to-static another_static
-[ "$failed" != 0 ] || check static-to-dhcp to_dhcp
-[ "$failed" != 0 ] || check name-servers-of-advertisements advertisements
-[ "$failed" != 0 ] || check the-same-address-after-a-reboot rebooted
-[ "$failed" != 0 ] || check no-address-and-an-on-link-gateway no_address
-[ -z "$daemon" ] || end_jobs "$daemon"
+step routes-mtu-and-search-domains options
+step option-249 microsoft_routes
+step the-address-stays-without-a-router router_off
+step a-router-outside-the-subnet another_router
+step dhcp-to-static to_static
+step static-to-static another_static
+step static-to-dhcp to_dhcp
+step name-servers-of-advertisements advertisements
+step the-same-address-after-a-reboot rebooted
+step no-address-and-an-on-link-gateway no_address
+if [ -n "$daemon" ]; then
+    end_jobs "$daemon"
+fi
 umount -R $root
 summary

@@ -113,9 +113,13 @@ power_on() {
 }
 # Cuts the power of all machines.
 power_off() {
-    [ -z "${powering:-}" ] || kill "$powering" 2>/dev/null || true
+    if [ -n "${powering:-}" ]; then
+        kill "$powering" 2>/dev/null || true
+    fi
     appliance stop
-    [ -z "${powering:-}" ] || wait "$powering" || true
+    if [ -n "${powering:-}" ]; then
+        wait "$powering" || true
+    fi
     powering=
 }
 

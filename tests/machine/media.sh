@@ -62,7 +62,9 @@ boot_from_card() {
     [[ $(inside grep ' /var ' /proc/mounts) == /dev/mmcblk0p3* ]]
 }
 
-[ $# != 0 ] || set -- moved_gpt bad_disk card boot_from_card
+if [ $# = 0 ]; then
+    set -- moved_gpt bad_disk card boot_from_card
+fi
 check disk first
-for name; do [ "$failed" != 0 ] || check "${name//_/-}" "$name"; done
+for name; do step "${name//_/-}" "$name"; done
 summary

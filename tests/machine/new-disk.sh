@@ -33,7 +33,9 @@ boot() {
     local name qemu=''
     for name in SLOW SMALL TAKEN; do
         qemu+=" -drive if=none,id=d$name,format=raw,file=$run/$name"
-        [ "$name" != SLOW ] || qemu+=,throttling.bps-write=1000000
+        if [ "$name" = SLOW ]; then
+            qemu+=,throttling.bps-write=1000000
+        fi
         qemu+=" -device virtio-blk-pci,drive=d$name,serial=$name"
     done
     APPLIANCE_QEMU=$qemu power_on

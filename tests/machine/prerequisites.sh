@@ -124,7 +124,9 @@ stops_before_compiling() {
 
 has_installed() {
     local name
-    for name; do grep -qxF "$name" "$host/installed" || because "it compiles before it has $name" || return; done
+    for name; do
+        grep -qxF "$name" "$host/installed" || because "it compiles before it has $name" || return
+    done
 }
 
 # Runs the job's own steps on a host like Rust's image, which has rustup and only its own target.

@@ -48,7 +48,9 @@ END
         ssh-keygen -q -Y sign -n clusteros-config -f "$run/$1" >"$run/signature" || return
     said=$(cat "$run"/{cluster.yaml,signature} | by_ssh "$1" "$2" node-agent config apply --all - --timeout 900) ||
         because "$said" || return
-    [[ $said != *'on trial'* ]] || awaits "$2" confirmed, node-agent config confirm || return
+    if [[ $said == *'on trial'* ]]; then
+        awaits "$2" confirmed, node-agent config confirm || return
+    fi
     # Up to 0.4.0, the log says "in force".
     awaits "$other_machine" cluster.yaml "initctl logs node-agent | grep -E 'cluster.yaml $3-.* is (applied|in force)'"
 }

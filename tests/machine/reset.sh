@@ -81,8 +81,8 @@ leaves() {
 }
 
 check disk first
-[ "$failed" != 0 ] || check asks-first asks_first
-[ "$failed" != 0 ] || check asks-a-terminal asks_a_terminal
-[ "$failed" != 0 ] || check rejoins-as-a-new-node rejoins
-[ "$failed" != 0 ] || check leaves-no-key-and-takes-a-new-one leaves
+step asks-first asks_first
+step asks-a-terminal asks_a_terminal
+step rejoins-as-a-new-node rejoins
+step leaves-no-key-and-takes-a-new-one leaves
 summary

@@ -108,7 +108,9 @@ step ssh-copy-id copies_key
 step arguments-are-kept tries "$working"
 step arguments-are-rolled-back panics
 step the-home-is-kept home_is_kept
-[[ $old != 0.1.0-* ]] || step a-later-key-prevents-the-rollback refuses_later_key
-[[ $old != 0.1.0-* ]] || step a-later-unit-prevents-the-rollback refuses_unit
+if [[ $old == 0.1.0-* ]]; then
+    step a-later-key-prevents-the-rollback refuses_later_key
+    step a-later-unit-prevents-the-rollback refuses_unit
+fi
 step rollback rolls_back
 summary

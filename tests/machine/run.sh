@@ -44,6 +44,8 @@ guest() {
     local has_begun='' part=''
     [ -p "$dir/shell.in" ] && [ -p "$dir/shell.out" ] || return 124
     exec 3<>"$dir/shell.in" 4<>"$dir/shell.out"
+    # The guest prints `begin.MARK`, the output, and `MARK=STATUS`. The terminal may also echo what is typed here, and
+    # the empty quotes keep that echo from matching the two markers.
     printf 'echo begin.%s""; ( %s\n) 2>&1; echo %s""=$?\n' "$mark" "$3" "$mark" >&3
     while [ "$SECONDS" -lt "$end" ]; do
         # A read that times out may return part of a line, which is kept for the next read.
@@ -57,8 +59,12 @@ guest() {
             return "${line##*"$mark"=}"
         fi
         # Lines before the begin marker are late output of an earlier command that timed out.
-        [ -z "$has_begun" ] || printf '%s\n' "$line"
-        [[ $line != *"begin.$mark" ]] || has_begun=yes
+        if [ -n "$has_begun" ]; then
+            printf '%s\n' "$line"
+        fi
+        if [[ $line == *"begin.$mark" ]]; then
+            has_begun=yes
+        fi
     done
     exec 3>&- 4>&-
     return 124

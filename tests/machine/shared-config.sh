@@ -100,9 +100,9 @@ absent_one_follows() {
 
 ssh-agent -D -a "$run/agent" >/dev/null &
 check build first
-[ "$failed" != 0 ] || check start start
-[ "$failed" != 0 ] || check a-second-key-spreads second_key
-[ "$failed" != 0 ] || check the-first-key-goes first_key_goes
-[ "$failed" != 0 ] || check a-removed-key-cannot-sign removed_key_cannot_sign
-[ "$failed" != 0 ] || check the-absent-machine-follows absent_one_follows
+step start start
+step a-second-key-spreads second_key
+step the-first-key-goes first_key_goes
+step a-removed-key-cannot-sign removed_key_cannot_sign
+step the-absent-machine-follows absent_one_follows
 summary

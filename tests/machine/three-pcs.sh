@@ -108,7 +108,9 @@ start_router() {
 switch_on() {
     local stick=() first=,bootindex=1 second=,bootindex=2
     # PC 2 has a UEFI, whose boot order a bootindex would replace.
-    [ "$1" != 2 ] || first='' second=''
+    if [ "$1" = 2 ]; then
+        first='' second=''
+    fi
     [ $# = 1 ] || stick=(-drive "if=none,id=stick,format=raw,file=$run/stick$1" -device "usb-storage,drive=stick,removable=on$first")
     power_pc "$1" -drive "if=none,id=disk,format=raw,file=$run/disk$1" -device "${controllers[$1]},drive=disk$second" "${stick[@]}" "${@:3}"
 }
@@ -169,7 +171,9 @@ installs() {
         because "the power has not failed in time" || return
     for k in 1 2 3; do switch_on "$k" stick; done
     choose_the_stick_once 2 || return
-    for k in 1 2 3; do gets_to_show "$k" 'take the stick out' || return; done
+    for k in 1 2 3; do
+        gets_to_show "$k" 'take the stick out' || return
+    done
 }
 boots_from_the_disks() {
     local k
@@ -178,7 +182,9 @@ boots_from_the_disks() {
         rm "$run/stick$k" || return
         switch_on "$k" || return
     done
-    for k in 1 2 3; do gets_to_show "$k" 'is healthy' || return; done
+    for k in 1 2 3; do
+        gets_to_show "$k" 'is healthy' || return
+    done
 }
 
 has_three_nodes() { attempt in_lan && [ "$(grep -c ' healthy ' <<<"$printed")" = 3 ]; }

@@ -185,5 +185,7 @@ step bandwidth-is-limited limits_bandwidth
 step luks-and-xfs-on-iscsi iscsi
 step the-files-are-there-after-a-reboot reboots
 # tgtd ignores SIGTERM while it has a target.
-[ -z "${tgtd:-}" ] || kill -KILL "$tgtd"
+if [ -n "${tgtd:-}" ]; then
+    kill -KILL "$tgtd"
+fi
 summary

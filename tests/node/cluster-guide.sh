@@ -70,7 +70,9 @@ keys() {
     local k key discovery=NODE_BOOTSTRAP=true
     read_guide nodes 'Add a node'
     key=$(head -c 32 /dev/urandom | base64)
-    for k in 1 2 3 4; do boot "node$k" home "192.168.1.1$k" || return; done
+    for k in 1 2 3 4; do
+        boot "node$k" home "192.168.1.1$k" || return
+    done
     for k in 1 2 3; do
         on_host "node$k" CLUSTER_AUTH_KEY="$key" "$discovery" node-agent init || return
         on_host "node$k" systemctl start clusteros-node || return

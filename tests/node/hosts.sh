@@ -6,7 +6,9 @@
 # leads to the first address of its network.
 boot() {
     local name=$1 disk=$scratch/$1 init=(/lib/systemd/systemd --unit=ssh.service)
-    [ -z "${4:-}" ] || init=(env PATH=/usr/sbin:/usr/bin "$4")
+    if [ -n "${4:-}" ]; then
+        init=(env PATH=/usr/sbin:/usr/bin "$4")
+    fi
     mkdir -p "$cgroup/$name" "$disk"/{usr,proc,sys,dev,run,mnt,var/{lib,log}} || return
     mkdir -m 1777 "$disk/tmp" || return
     cp -a "$root"/{etc,root,home,bin,sbin,lib*} "$disk" || return

@@ -81,8 +81,12 @@ copy_tarball() {
     tar -C "$scratch" -c "$name" | gzip -1 >"$scratch/node2/root/$name.tar.gz"
 }
 
-# `attempt` asks for bash, which the image lacks. The text of the commands is its last argument.
-in_node2() { on_host node2 timeout 300 sh -ec "cd /root; ${*: -1}"; }
+# The runner for `follow` (kit/page.sh), which calls it as `in_node2 timeout ... bash ... -c SCRIPT`. The image has no
+# bash, so this takes only the last argument, and runs it with sh.
+in_node2() {
+    local script=${*: -1}
+    on_host node2 timeout 300 sh -ec "cd /root; $script"
+}
 
 # `pid_of UNIT` prints the pid that the unit has in node2, or null. The kernel's WireGuard needs no process.
 pid_of() { on_host node2 initctl status --json | jq --arg name "$1" '.units[] | select(.name == $name) | .pid'; }

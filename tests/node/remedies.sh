@@ -314,7 +314,9 @@ stop_and_start() {
 is_renamed() {
     local said
     said=$(status "$pc")
-    [[ $said != *identity.json* ]] || echo "$said" >"$scratch/advice"
+    if [[ $said == *identity.json* ]]; then
+        echo "$said" >"$scratch/advice"
+    fi
     status_matches "$seed" '^kitchen .* connected$'
 }
 

@@ -16,14 +16,20 @@ record() { result[$1]=$2 && row "$@" >>"$logs/results"; }
 # `count_with_load LOAD JOB...` prints how many of the jobs have this load.
 count_with_load() {
     local job count=0
-    for job in "${@:2}"; do [ "${load[$job]}" != "$1" ] || count=$((count + 1)); done
+    for job in "${@:2}"; do
+        if [ "${load[$job]}" = "$1" ]; then
+            count=$((count + 1))
+        fi
+    done
     echo "$count"
 }
 
 # `may_start JOB` succeeds if its builds have ended, and it can run beside the running jobs.
 may_start() {
     local other need used=0
-    for other in ${builds[$1]}; do [ -n "${result[$other]:-}" ] || return 1; done
+    for other in ${builds[$1]}; do
+        [ -n "${result[$other]:-}" ] || return 1
+    done
     for other in "${!running[@]}"; do
         # No job starts beside one that runs alone, or beside one with the same exclusive need. `used` adds up the loads
         # of the running jobs, in percent of a processor.

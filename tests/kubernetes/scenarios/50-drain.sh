@@ -157,7 +157,9 @@ owners_cordon_stays() {
     lab start 2 || return
     lab start 3 || return
     within "$generous" unit_is 1 k3s up || return
-    for k in 1 2 3; do within "$generous" unit_is "$k" k3s-node 'done' || because "node$k is not back" || return; done
+    for k in 1 2 3; do
+        within "$generous" unit_is "$k" k3s-node 'done' || because "node$k is not back" || return
+    done
     is_cordoned 2 || because "node2 has undone its owner's cordon" || return
     kube uncordon node1 node2
 }

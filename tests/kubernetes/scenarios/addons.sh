@@ -92,7 +92,7 @@ the_owners_scale_stays() {
 
 node3_is_back() { on 3 initctl start k3s k3s-node --wait=300 && eventually "$generous" is_ready 3; }
 
-for step in both_are_spread an_upgrade_keeps_them two_nodes a_drain_leaves_none_pending they_part_again one_node_runs_one \
+for name in both_are_spread an_upgrade_keeps_them two_nodes a_drain_leaves_none_pending they_part_again one_node_runs_one \
     the_owners_config_stays the_owners_scale_stays node3_is_back; do
-    [ "$failed" != 0 ] || check "addons-${step//_/-}" "$step"
+    step "addons-${name//_/-}" "$name"
 done

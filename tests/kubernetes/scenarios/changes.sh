@@ -207,4 +207,6 @@ step changes-a-wrong-option-with-a-dead-server wrong_option share_without_node3 
 step changes-a-broken-k3s-stops-at-one broken_k3s share 1.34.6
 step changes-a-wrong-option-stops-at-one wrong_option share unknown-option
 step changes-a-good-k3s-reaches-all good_k3s share 1.34.7
-[ -z "$writer" ] || { kill "$writer" && echo "# the API has taken $(writes) writes"; }
+if [ -n "$writer" ]; then
+    kill "$writer" && echo "# the API has taken $(writes) writes"
+fi

@@ -179,8 +179,8 @@ a_new_token_ends_the_leak() {
     recovers 'node3 knows the token'
 }
 
-for step in things_break workloads_show remedies_work_as_typed a_budget_with_a_finished_pod_shows the_annotation_excludes \
+for name in things_break workloads_show remedies_work_as_typed a_budget_with_a_finished_pod_shows the_annotation_excludes \
     workloads_recover_only_after_the_repair a_full_etcd_shows a_certificate_shows no_agent_is_blamed_for_the_server \
     a_dead_node_makes_one_post a_removal_shows only_expel_leaks_the_token a_new_token_ends_the_leak; do
-    [ "$failed" != 0 ] || check "findings-${step//_/-}" "$step"
+    step "findings-${name//_/-}" "$name"
 done

@@ -84,7 +84,9 @@ reports() {
     said=$(on "$1" node-agent status --json | jq -r --arg key "$2" '[.findings[]? |
         select(.kind == "pod_stop" and (.key | endswith($key))) | [.text | scan("default/([a-z0-9-]+)")[]] | join(",")] | join(" ")')
     [ "$said" = "$3" ] || because "node$1 names '$said' for $2, not '$3'" || return
-    [ -z "$said" ] || echo pod_stop >>"${SEEN_FINDINGS:-/dev/null}"
+    if [ -n "$said" ]; then
+        echo pod_stop >>"${SEEN_FINDINGS:-/dev/null}"
+    fi
 }
 
 # `boots K NAME` starts node K, and waits until that app runs there.

@@ -31,4 +31,4 @@ finds_another_server() {
 }
 
 check lost-server-the-agent-knows-one knows_one_server
-[ "$failed" != 0 ] || check lost-server-the-agent-finds-another finds_another_server
+step lost-server-the-agent-finds-another finds_another_server

@@ -7,7 +7,9 @@ lan=${LAB_NET%.*}
 # `all_have_rule PATTERN` succeeds if each node has such a rule of iptables.
 all_have_rule() {
     local k
-    for k in 1 2 3; do grep -E -e "$1" <<<"$(on "$k" iptables-save)" || return; done
+    for k in 1 2 3; do
+        grep -E -e "$1" <<<"$(on "$k" iptables-save)" || return
+    done
 }
 
 # `reaches K L` succeeds if node K reaches node L by WireGuard, and at gossip's TCP port.
@@ -19,7 +21,9 @@ reaches() {
 # kube-proxy's rules apply only to new connections.
 mesh_connects_anew() {
     local k
-    for k in 1 2 3; do in_network_of "$k" conntrack -F || return; done
+    for k in 1 2 3; do
+        in_network_of "$k" conntrack -F || return
+    done
     for k in 1 2 3; do
         eventually "$generous" reaches "$k" $((k % 3 + 1)) ||
             because "node$k says: $(on "$k" node-agent peers)" || return

@@ -82,7 +82,9 @@ round() {
     has_logged "$starts" 'cluster state: *shut down$' &&
         has_logged 0 'automatic recovery' ||
         because "PostgreSQL was not shut down, or is not back: $(tail -n 12 "$volume/log")" || return
-    [ -z "$client" ] || wait "$client" || because "the open transaction was not committed" || return
+    if [ -n "$client" ]; then
+        wait "$client" || because "the open transaction was not committed" || return
+    fi
 
     within "$generous" has_more_rows $(($(wc -l <"$committed") + 3)) || because "the client writes no more" || return
     sort "$committed" >"$checks/expected" &&
@@ -106,8 +108,8 @@ for step in 'slow reboot' 'quick reboot' 'slow upgrade 2' 'quick reboot' 'quick 
     'quick reboot' 'quick upgrade 4' 'quick reboot'; do
     read -r pace action version <<<"$step"
     number=$((number + 1))
-    [ "$failed" != 0 ] || check "postgresql-$number-$pace-$action" round "$number" "$pace" "${action}_node2" "$version"
+    step "postgresql-$number-$pace-$action" round "$number" "$pace" "${action}_node2" "$version"
 done
 
 kill "$writer"
-[ "$failed" != 0 ] || check postgresql-was-never-killed no_pod_was_killed
+step postgresql-was-never-killed no_pod_was_killed

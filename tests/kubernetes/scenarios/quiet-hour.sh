@@ -92,6 +92,6 @@ a_broken_app_is_posted_by_another_server() {
     on "$holder" initctl start k3s --wait=300
 }
 
-for step in apps_start round_of_work a_rolling_reboot a_slow_rollout the_rest_of_the_hour a_broken_app_is_posted_by_another_server; do
-    [ "$failed" != 0 ] || check "quiet-${step//_/-}" "$step"
+for name in apps_start round_of_work a_rolling_reboot a_slow_rollout the_rest_of_the_hour a_broken_app_is_posted_by_another_server; do
+    step "quiet-${name//_/-}" "$name"
 done

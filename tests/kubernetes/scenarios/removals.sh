@@ -123,7 +123,7 @@ a_dead_node_is_removed() {
         eventually 150 web_is_on 'node1 node1 node1'
 }
 
-for step in node2_has_work a_terminal_is_asked_first the_address_moves_before_the_drain a_removal_that_waits_is_cancelled \
+for name in node2_has_work a_terminal_is_asked_first the_address_moves_before_the_drain a_removal_that_waits_is_cancelled \
     an_earlier_record_removes_nothing no_pod_outlives_its_node a_foreign_finalizer_is_named a_dead_node_is_removed; do
-    [ "$failed" != 0 ] || check "${step//_/-}" "$step"
+    step "${name//_/-}" "$name"
 done

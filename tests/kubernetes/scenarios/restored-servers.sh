@@ -89,6 +89,6 @@ all_disks() {
 }
 
 check restored-servers-pod-has-a-file pod_has_a_file
-[ "$failed" != 0 ] || check restored-servers-one-disk one_disk
-[ "$failed" != 0 ] || check restored-servers-damages-a-backup damages_a_backup
-[ "$failed" != 0 ] || check restored-servers-all-disks all_disks
+step restored-servers-one-disk one_disk
+step restored-servers-damages-a-backup damages_a_backup
+step restored-servers-all-disks all_disks

@@ -79,9 +79,9 @@ all_disks() {
 warns_of_backups() { says 'the next backup has the new key' on 1 node-agent expel node3; }
 
 check restores-database-runs database_runs
-[ "$failed" != 0 ] || check restores-backs-up backs_up 2
-[ "$failed" != 0 ] || check restores-spares-the-living spares_the_living
-[ "$failed" != 0 ] || check restores-one-disk one_disk
-[ "$failed" != 0 ] || check restores-backs-up-again backs_up 4
-[ "$failed" != 0 ] || check restores-all-disks all_disks
-[ "$failed" != 0 ] || check restores-expel-warns-of-backups warns_of_backups
+step restores-backs-up backs_up 2
+step restores-spares-the-living spares_the_living
+step restores-one-disk one_disk
+step restores-backs-up-again backs_up 4
+step restores-all-disks all_disks
+step restores-expel-warns-of-backups warns_of_backups
