@@ -32,8 +32,14 @@ pub use wait::{EVENTUALLY, SOON, read, seen, seen_output, wait_until, within};
 
 /// Skips the test with a message if this host lacks a requirement. With `NEED=all` in the
 /// environment the test fails instead.
+///
+/// It takes a condition and a message, as `assert!` does, or an `Option` with the reason to skip.
 #[macro_export]
 macro_rules! need {
+    ($is_met:expr, $reason:expr) => {
+        let lack = if $is_met { None } else { Some($reason) };
+        $crate::need!(lack);
+    };
     ($lack:expr) => {
         if let Some(reason) = $lack {
             // The type name of `Here` begins with the path of the enclosing test function.

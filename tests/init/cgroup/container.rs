@@ -158,7 +158,7 @@ fn a_unit_starts_in_a_cgroup_that_was_killed() {
     let directory = tree.path.join("web.service");
     fs::create_dir(&directory).expect("a cgroup");
     let kill = directory.join("cgroup.kill");
-    need!((!kill.exists()).then_some("this kernel is older than 5.14: no cgroup.kill"));
+    need!(kill.exists(), "this kernel is older than 5.14: no cgroup.kill");
     fs::write(kill, "1").expect("it is killed");
 
     // A foreign process in the cgroup keeps PID 1 from removing and recreating it.

@@ -244,7 +244,7 @@ fn a_closed_stdout_does_not_change_the_exit_code() {
 #[test]
 fn a_full_queue_is_waited_for() {
     need!(kit::no_namespaces());
-    need!(Command::new("prlimit").arg("--version").output().is_err().then_some("no prlimit(1)"));
+    need!(Command::new("prlimit").arg("--version").output().is_ok(), "no prlimit(1)");
     // With a limit of 0 queued signals the queue is always full. The kernel still delivers USR1, since standard signals
     // need no entry in the queue.
     let node = Plan::new("full")

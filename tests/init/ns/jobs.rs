@@ -105,7 +105,7 @@ fn jobs_run_at_their_times() {
 #[test]
 fn next_start_follows_the_time_zone_of_the_job_or_node_not_of_the_caller() {
     need!(kit::no_namespaces());
-    need!((!Path::new("/usr/share/zoneinfo/Asia/Tokyo").exists()).then_some("no tzdata"));
+    need!(Path::new("/usr/share/zoneinfo/Asia/Tokyo").exists(), "no tzdata");
     let at_five = |name: &str, keys: &str| job(name, &format!("schedule = \"0 5 * * *\"\n{keys}"), "true");
     let table =
         [at_five("node", ""), at_five("own", "time-zone = \"XYZ-2\""), at_five("typo", "time-zone = \"Asia/Tokio\"")];

@@ -152,7 +152,7 @@ fn a_pid_that_is_reused_early_belongs_to_its_new_process() {
         return;
     }
     let ns_last_pid = "/proc/sys/kernel/ns_last_pid";
-    need!((!fs::exists(ns_last_pid).unwrap_or(false)).then_some("this kernel has no ns_last_pid"));
+    need!(fs::exists(ns_last_pid).unwrap_or(false), "this kernel has no ns_last_pid");
 
     let table = "[unit.a]\nexec = [\"sh\", \"-c\", \"echo a >> @/starts; exec sleep 1000\"]\nbackoff = \"10ms\"\nkill = \"main\"\n[unit.b]\nexec = [\"sh\", \"-c\", \"echo b >> @/starts; exec sleep 1000\"]\nbackoff = \"10ms\"\nkill = \"main\"\n";
     let mut node = Plan::new("again").table(table).start();

@@ -64,6 +64,34 @@ fn count_numbered_lines(node: &Node, unit: &str) -> u64 {
     count
 }
 
+/// The values before the first re-exec for which one sample is not reliable.
+struct Baseline {
+    /// The open files of PID 1. While a unit starts, PID 1 also has an exec pipe open. So this is the smallest sample.
+    open_files: Vec<String>,
+    /// The end of the backoff of `absent` on the wall clock. A status document has times that are too early if PID 1
+    /// was preempted between reading its two clocks. So this is the latest sample.
+    wall_deadline: u64,
+}
+
+/// Takes samples until `crasher` and `dier` have each restarted twice.
+fn sample_baseline(node: &Node) -> Baseline {
+    let restarts = |unit: &str| unit_field(node, unit, "restarts");
+    let crasher_goal = restarts("crasher") + 2;
+    let dier_goal = restarts("dier") + 2;
+    let mut open_files = node.open_files();
+    let mut wall_deadline = unit_field(node, "absent", "until");
+
+    wait_until("both have started twice more", SOON, || {
+        wall_deadline = wall_deadline.max(unit_field(node, "absent", "until"));
+        let fewest = (0..100).map(|_| node.open_files()).min_by_key(Vec::len).expect("a sample");
+        if fewest.len() <= open_files.len() {
+            open_files = fewest;
+        }
+        restarts("crasher") >= crasher_goal && restarts("dier") >= dier_goal
+    });
+    Baseline { open_files, wall_deadline }
+}
+
 #[test]
 fn a_thousand_reexecs_under_load_lose_nothing() {
     need!(kit::no_namespaces());
@@ -75,51 +103,36 @@ fn a_thousand_reexecs_under_load_lose_nothing() {
     node.wait_state("absent", "backoff");
 
     let pids = |node: &Node| lasting.map(|unit| node.unit_pid(unit));
-    // The test records the open files of PID 1. While `crasher` or `dier` starts, PID 1 also has an exec pipe open. So
-    // the test takes the smallest of many samples, over several starts.
-    let starts = || ["crasher", "dier"].map(|unit| unit_field(&node, unit, "restarts"));
-    let first = starts();
-    let mut open_before = node.open_files();
-    // A status document has times that are too early if PID 1 was preempted between reading its two clocks. So the test
-    // takes the latest of several values.
-    let mut wall_until = unit_field(&node, "absent", "until");
-    wait_until("both have started twice more", SOON, || {
-        wall_until = wall_until.max(unit_field(&node, "absent", "until"));
-        let fewest = (0..100).map(|_| node.open_files()).min_by_key(Vec::len).expect("a sample");
-        if fewest.len() <= open_before.len() {
-            open_before = fewest;
-        }
-        starts().into_iter().zip(first).all(|(now, first)| now > first + 1)
-    });
-    let before = pids(&node);
-    let until = backoff_deadline(&node);
+    let Baseline { open_files: open_before, wall_deadline } = sample_baseline(&node);
+    let pids_before = pids(&node);
+    let deadline_before = backoff_deadline(&node);
 
-    let mut asked = 0;
+    let mut requests_sent = 0;
     let mut restarts = 0;
     let mut slowest = Duration::ZERO;
     let began = Instant::now();
-    for time in 1..=REEXEC_COUNT {
+    for round in 1..=REEXEC_COUNT {
         let sent = Instant::now();
         node.signal(libc::SIGUSR2);
         for unit in 0..4 {
             // A start request for a running unit changes nothing, but PID 1 counts it.
-            let wish = number(Request { unit: UnitId(unit), wish: Operation::Start }, 1);
-            assert!(queue(node.pid, SIGNAL, wish).is_ok());
-            asked += 1;
+            let signal_value = number(Request { unit: UnitId(unit), wish: Operation::Start }, 1);
+            assert!(queue(node.pid, SIGNAL, signal_value).is_ok());
+            requests_sent += 1;
         }
-        wait_until("PID 1 has re-executed", SOON, || reexec_counts(&node).done == time);
+        wait_until("PID 1 has re-executed", SOON, || reexec_counts(&node).done == round);
         slowest = slowest.max(sent.elapsed());
-        let now = unit_field(&node, "crasher", "restarts");
-        assert!(now >= restarts, "renewal {time}: {now} restarts after {restarts}");
-        restarts = now;
+        let restarts_now = unit_field(&node, "crasher", "restarts");
+        assert!(restarts_now >= restarts, "renewal {round}: {restarts_now} restarts after {restarts}");
+        restarts = restarts_now;
     }
 
     let took = began.elapsed();
     assert_eq!(reexec_counts(&node), Reexecs::on_request(REEXEC_COUNT));
-    assert_eq!(pids(&node), before);
+    assert_eq!(pids(&node), pids_before);
     wait_until("every request is taken", SOON, || {
         let head = node.read("run/cluster-os/status.json").lines().next().unwrap_or_default().to_owned();
-        head.contains(&format!("\"requests\":{{\"taken\":{asked},\"refused\":0,"))
+        head.contains(&format!("\"requests\":{{\"taken\":{requests_sent},\"refused\":0,"))
     });
 
     let mut open_now = Vec::new();
@@ -133,10 +146,10 @@ fn a_thousand_reexecs_under_load_lose_nothing() {
     assert!(is_unchanged, "it had open {open_before:?}\nit has open {open_now:?}");
 
     // Each of the two times is rounded to a millisecond.
-    let moved = backoff_deadline(&node).abs_diff(until);
+    let moved = backoff_deadline(&node).abs_diff(deadline_before);
     assert!(moved <= 2, "the deadline of a backoff moved by {moved} ms");
     wait_until("the deadline is at the same time of day", SOON, || {
-        unit_field(&node, "absent", "until").abs_diff(wall_until) <= 20
+        unit_field(&node, "absent", "until").abs_diff(wall_deadline) <= 20
     });
     assert!(restarts > 100, "{restarts}");
     wait_until("no zombie is left", SOON, || kit::zombies(node.pid) == 0);
@@ -157,8 +170,9 @@ fn a_thousand_reexecs_under_load_lose_nothing() {
     };
     let spans: Vec<u64> = init_log.lines().filter_map(span).collect();
     eprintln!(
-        "{REEXEC_COUNT} renewals in {took:.1?}: {:.1?} each with its trial, the slowest {slowest:.1?}; from exec to the next turn \
-         {:.1} ms; {asked} requests taken, {one} + {two} lines, each there once and whole, {restarts} restarts of a crasher",
+        "{REEXEC_COUNT} renewals in {took:.1?}: {:.1?} each with its trial, the slowest {slowest:.1?}; from exec to \
+         the next turn {:.1} ms; {requests_sent} requests taken, {one} + {two} lines, each there once and whole, \
+         {restarts} restarts of a crasher",
         took / REEXEC_COUNT as u32,
         spans.iter().sum::<u64>() as f64 / spans.len().max(1) as f64,
     );

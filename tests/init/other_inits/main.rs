@@ -30,7 +30,7 @@ fn chosen() -> Vec<&'static Peer> {
 fn each_suite_is_answered_as_its_init_does() {
     need!(kit::no_namespaces());
     let suites = [&tini::SUITE, &dumb_init::SUITE, &catatonit::SUITE];
-    need!((!suites.iter().any(|suite| is_selected(suite.name))).then_some("UNDER_TEST names no other init"));
+    need!(suites.iter().any(|suite| is_selected(suite.name)), "UNDER_TEST names no other init");
 
     let answers: Vec<(String, Vec<String>)> = std::thread::scope(|scope| {
         let run = |suite: &'static Suite| scope.spawn(|| suite.run());
@@ -46,7 +46,7 @@ fn each_suite_is_answered_as_its_init_does() {
 #[test]
 fn the_peers_are_installed() {
     let missing: Vec<_> = PEERS.iter().filter(|peer| peer.path().is_none()).map(|peer| peer.name).collect();
-    need!((!missing.is_empty()).then(|| format!("not installed: {}", missing.join(", "))));
+    need!(missing.is_empty(), format!("not installed: {}", missing.join(", ")));
 }
 
 #[test]

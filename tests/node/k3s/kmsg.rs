@@ -65,7 +65,7 @@ fn denied() {
 fn not_permitted() {
     need!(kit::no_namespaces());
     let restricted = std::fs::read_to_string("/proc/sys/kernel/dmesg_restrict").unwrap_or_default();
-    need!((restricted.trim() != "1").then_some("kernel.dmesg_restrict is not 1"));
+    need!(restricted.trim() == "1", "kernel.dmesg_restrict is not 1");
     let mut sandbox = sandbox("eperm", dev("mode=755", "mknod /dev/kmsg c 1 11"));
     sandbox.wrapper = "setpriv --bounding-set=-syslog".to_owned();
     let result = sandbox.run(&["k3s", "--check"]);

@@ -130,7 +130,7 @@ fn a_server_ends_and_nothing_is_left() {
 #[test]
 fn a_clock_before_its_time_is_set() {
     need!(no_controllers());
-    need!(std::env::var_os("OWN_MACHINE").is_none().then_some("the clock is not ours"));
+    need!(std::env::var_os("OWN_MACHINE").is_some(), "the clock is not ours");
 
     let set = |seconds: u64| {
         let status = std::process::Command::new("date").args(["-u", "-s", &format!("@{seconds}")]).status();

@@ -253,7 +253,7 @@ fn an_unusable_kmsg_is_refused_with_the_docker_flags_that_fix_it() {
     need!(kit::no_namespaces());
 
     let restricted = std::fs::read_to_string("/proc/sys/kernel/dmesg_restrict").unwrap_or_default();
-    need!((restricted.trim() != "1").then_some("kernel.dmesg_restrict is not 1"));
+    need!(restricted.trim() == "1", "kernel.dmesg_restrict is not 1");
 
     let mut sandbox = sandbox("kmsg");
     let node = "mknod /dev/kmsg c 1 11";

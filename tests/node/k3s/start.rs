@@ -437,7 +437,7 @@ fn on_overlayfs_another_snapshotter_is_chosen() {
     need!(kit::no_namespaces());
 
     let filesystems = std::fs::read_to_string("/proc/filesystems").unwrap_or_default();
-    need!((!filesystems.contains("\toverlay\n")).then_some("no overlayfs"));
+    need!(filesystems.contains("\toverlay\n"), "no overlayfs");
 
     let mut sandbox = Sandbox::new("overlay", &[("NODE_BOOTSTRAP", "true")]);
     let at = sandbox.path("disk").display().to_string();

@@ -72,7 +72,7 @@ impl Cluster {
         self.nodes[usize::from(number) - 1] = Some(RunningNode::start(node, &Router::address(number).to_string()));
     }
 
-    /// Cuts the nodes `side` off from all others. An empty side heals the network.
+    /// Cuts the nodes `side` off from all others. This replaces an earlier cut.
     pub fn cut(&self, side: &[u8]) {
         let mut rules = String::new();
         for from in side {
@@ -80,6 +80,11 @@ impl Cluster {
         }
         rules.extend(side.iter().map(|at| format!("-A FORWARD -i port{at} -j DROP\n-A FORWARD -o port{at} -j DROP\n")));
         self.router.rule(&rules).expect("rules of the router");
+    }
+
+    /// Ends the cut.
+    pub fn heal(&self) {
+        self.cut(&[]);
     }
 
     pub fn name(&self, number: u8) -> &str {

@@ -45,7 +45,7 @@ fn a_node_with_a_damaged_file_decides_nothing_until_a_peer_has_supplied_the_rest
     assert!(cluster.refused(2, &["invite"]).contains("was damaged"));
     assert!(cluster.path(2, "membership.damaged").exists());
 
-    cluster.cut(&[]);
+    cluster.heal();
     assert_eq!(cluster.converge(&[1, 2, 3], &[]), key);
     cluster.await_status(2, "membership.json was damaged, and is set aside");
     cluster.expel(2, 3);

@@ -39,7 +39,7 @@ fn an_expulsion_outlives_its_command_and_its_node() {
     let first = cluster.power_off(1);
     assert_eq!(cluster.keyring(4), [OLD.1]);
 
-    cluster.cut(&[]);
+    cluster.heal();
     let key = cluster.converge(&[2, 4], &[3]);
     cluster.power_on(1, first);
     assert_eq!(cluster.converge(&[1, 2, 4], &[3]), key);
@@ -65,7 +65,7 @@ fn commands_at_the_same_time_end_with_one_key_that_no_expelled_node_has() {
     });
 
     assert_eq!(cluster.keyring(1), cluster.keyring(4));
-    cluster.cut(&[]);
+    cluster.heal();
     cluster.converge(&[1, 2, 5], &[3, 4]);
 }
 
@@ -118,7 +118,7 @@ fn a_node_that_was_away_returns_without_the_thief_and_the_thiefs_orders() {
     cluster.run(3, &["expel", cluster.name(2), "--force"]);
     assert_eq!(cluster.keyring(4), cluster.keyring(3));
 
-    cluster.cut(&[]);
+    cluster.heal();
     cluster.converge(&[1, 2, 4], &[3, fresh]);
 
     let listed = |number| kit::read(cluster.path(number, "expelled")).expect("a list");
@@ -163,7 +163,7 @@ fn two_sides_that_expel_each_other_say_so_and_the_owner_chooses_one() {
     cluster.cut(&[3, 4]);
     cluster.expel(1, 3);
     cluster.expel(3, 1);
-    cluster.cut(&[]);
+    cluster.heal();
     // The columns: a node, the node on its side that has expelled, and the one on the other side.
     for (number, ours, theirs) in [(1, 1, 3), (2, 1, 3), (3, 3, 1), (4, 3, 1)] {
         let ours = cluster.name(ours);

@@ -38,7 +38,7 @@ fn an_isolated_node_changes_the_key_only_by_force_and_an_excluded_member_is_list
     let done = cluster.run(2, &["remove", dead, "--force"]);
     assert!(done.contains(&format!("away: {first};")), "{done}");
     assert!(!done.contains("the other nodes refuse"), "{done}");
-    cluster.cut(&[]);
+    cluster.heal();
     cluster.converge(&[1, 2], &[new]);
     cluster.await_status(1, &format!("{newer} is missing"));
     cluster.await_status(1, "a node that did not know it");
@@ -59,7 +59,8 @@ fn a_node_without_its_files_stays_in_a_rebuilt_cluster_when_its_former_one_conta
     let files = ["keyring", "membership.json"].map(|file| cluster.path(1, file));
     let mut node = cluster.power_off(1);
     files.iter().for_each(|file| fs::remove_file(file).expect("a file"));
-    node.join = "198.51.100.14";
+    let address_of_rebuilt = "198.51.100.14";
+    node.join = address_of_rebuilt;
     cluster.power_on(1, node);
 
     let has_called = || cluster[1].log().contains("former cluster") || cluster.keyring(1) != [OLD.1];

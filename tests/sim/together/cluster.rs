@@ -176,9 +176,17 @@ impl Cluster {
         self.start_new(identity, Some(at));
     }
 
-    /// Starts a new node with `key` on the side of the node `near`, which is its join target. Returns its number. With
-    /// `is_older`, the node only follows Serf's key commands, as an older version does.
-    pub fn add(&mut self, key: &Secret, near: usize, is_older: bool) -> usize {
+    /// Starts a new node with `key` on the side of the node `near`, which is its join target. Returns its number.
+    pub fn add(&mut self, key: &Secret, near: usize) -> usize {
+        self.add_node(key, near, false)
+    }
+
+    /// Like [`Self::add`], but the node only follows Serf's key commands, as an older version does.
+    pub fn add_older(&mut self, key: &Secret, near: usize) -> usize {
+        self.add_node(key, near, true)
+    }
+
+    fn add_node(&mut self, key: &Secret, near: usize, is_older: bool) -> usize {
         let at = self.agents.len();
         let mut disk = Disk::new(&name(at), self.identity(), self.subnet, ring_of(key));
         disk.join = vec![address(near).ip().to_string()];

@@ -77,10 +77,10 @@ struct Absence {
 fn story(seed: u64, regression: Option<Regression>) -> Result<(), String> {
     let mut cluster = Cluster::new(seed, 16);
     let key = primary(&keyring(7));
-    let mut server = cluster.add(&key, 0, false);
+    let mut server = cluster.add(&key, 0);
     cluster.world.dns.insert(NAME.to_owned(), server);
     for at in HOME {
-        cluster.add(&key, server, false);
+        cluster.add(&key, server);
         cluster.agents[at].disk.join = vec![NAME.to_owned()];
         cluster.world.hosts[at].is_at_home = true;
         cluster.restart_agent(at);

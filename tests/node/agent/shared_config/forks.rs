@@ -11,9 +11,12 @@ fn an_obsolete_version_gives_its_keys_no_power() {
     let (first, removal) = handover();
     let fork = next(&first, 'B', "AB");
     let ended = signed(&first, 'B', &file("AB", "# both"), |it| it.ends = [fork.links[1].digest()].into());
-    let mut past_chain_start = history_with(&fork);
 
-    assert_eq!(offer(&mut past_chain_start, &grown_to_limit(next(&fork, 'B', "B"), 'B', "B")), Ok(()));
+    // On this machine, B has removed A, and has then signed so many versions that the chain has lost those with A.
+    let mut past_chain_start = history_with(&fork);
+    let without_a = next(&fork, 'B', "B");
+    let full_chain = grown_to_limit(without_a, 'B', "B");
+    assert_eq!(offer(&mut past_chain_start, &full_chain), Ok(()));
 
     // The removed key A adds the new key X. X then signs three versions that no longer list A.
     let mut stolen = next(&fork, 'A', "AX");
@@ -70,16 +73,23 @@ fn assert_harmless(history: &History, chain: &Chain) {
 fn a_key_of_an_ended_fork_has_no_power_whichever_key_has_ended_it() {
     let first = next(&Chain::default(), 'A', "A");
     let fork = next(&first, 'A', "AZ");
-    let ends = next(&fork, 'A', "ABZ").links[1..].iter().map(Link::digest).collect();
-    let ended = signed(&next(&first, 'A', "AB"), 'B', &file("AB", ""), |it| it.ends = ends);
-    assert_harmless(&history_with(&ended), &next(&fork, 'Z', "Z"));
+    let longer_fork = next(&fork, 'A', "ABZ");
+
+    // On the other branch, A adds B, and B ends both versions of the fork.
+    let with_b = next(&first, 'A', "AB");
+    let fork_versions = longer_fork.links[1..].iter().map(Link::digest).collect();
+    let ended = signed(&with_b, 'B', &file("AB", ""), |it| it.ends = fork_versions);
+
+    let signed_by_z = next(&fork, 'Z', "Z");
+    assert_harmless(&history_with(&ended), &signed_by_z);
 }
 
 /// On a machine that has missed the removal of A, A adds the key X. The owner then changes a setting there, with B.
 #[test]
 fn a_key_that_a_removed_key_has_added_cannot_remove_the_owner() {
     let (first, removal) = handover();
-    let edited = next(&next(&first, 'A', "ABX"), 'B', "ABX");
+    let with_x = next(&first, 'A', "ABX");
+    let edited = next(&with_x, 'B', "ABX");
     assert_harmless(&history_with(&removal), &next(&edited, 'X', "X"));
 }
 
@@ -91,7 +101,8 @@ fn a_stolen_key_cannot_use_up_the_serials_before_its_removal() {
         // `grown_to_limit` adds MAX_LINKS + 1 versions, and one more follows below.
         let start = signed(&first, 'A', &file("AB", ""), |it| it.serial = serial - MAX_LINKS as u64 - 2);
         let ends = [first.links[0].digest()].into();
-        let mut chain = signed(&grown_to_limit(start, 'A', "AB"), 'A', &file("AB", ""), |it| it.ends = ends);
+        let full_chain = grown_to_limit(start, 'A', "AB");
+        let mut chain = signed(&full_chain, 'A', &file("AB", ""), |it| it.ends = ends);
         chain.links.remove(0);
         chain
     };
@@ -107,6 +118,9 @@ fn a_stolen_key_cannot_use_up_the_serials_before_its_removal() {
 #[test]
 fn a_change_of_keys_wins_over_a_fork_by_the_former_key() {
     let first = next(&Chain::default(), 'A', "A");
-    let replaced = next(&next(&first, 'A', "AB"), 'B', "B");
-    assert_eq!(offer(&mut history_with(&next(&first, 'A', "A")), &replaced), Ok(()));
+    let fork = next(&first, 'A', "A");
+    let with_b = next(&first, 'A', "AB");
+    let replaced = next(&with_b, 'B', "B");
+
+    assert_eq!(offer(&mut history_with(&fork), &replaced), Ok(()));
 }

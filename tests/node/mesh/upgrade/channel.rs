@@ -16,10 +16,20 @@ use kit::{EVENTUALLY, within};
 /// A script that runs a short trial. The trial expects a peer, and a tunnel may take longer to come up than the trial
 /// lasts. So the script waits for a tunnel first.
 const TRIAL: &str = r#"#!/bin/sh
-peer=n1.mesh
-[ "$(hostname)" != n1 ] || peer=n2.mesh
-until grep -qx VERSION_ID=1 /etc/os-release || ping -c 1 -W 1 $peer >/dev/null 2>&1; do sleep 0.5; done
-[ ! -e /nopods ] || exec applianced trial-boot 8
+if [ "$(hostname)" = n1 ]; then
+    peer=n2.mesh
+else
+    peer=n1.mesh
+fi
+is_first_image() { grep -qx VERSION_ID=1 /etc/os-release; }
+has_tunnel() { ping -c 1 -W 1 $peer >/dev/null 2>&1; }
+
+until is_first_image || has_tunnel; do
+    sleep 0.5
+done
+if [ -e /nopods ]; then
+    exec applianced trial-boot 8
+fi
 exec applianced trial-boot 40
 "#;
 const TRIAL_UNIT: &str = "[unit.upgrade]\nexec = ['/shared/trial']\nwants = ['node-agent', 'ssh']";
@@ -27,12 +37,17 @@ const TRIAL_UNIT: &str = "[unit.upgrade]\nexec = ['/shared/trial']\nwants = ['no
 /// A k3s that is up, and lists its pods, unless the image has the file `/nopods`.
 const K3S: &str = r#"
 ready='"status": {"conditions": [{"type": "Ready", "status": "True"}]}'
+# Prints the manifest of the static pod as a list of one ready pod. Fails if no pod runs.
+list_pods() {
+    if [ -e /nopods ]; then
+        return 1
+    fi
+    sed -e "s/^{/{\"items\": [{$ready,/" -e 's/$/]}/' /var/lib/rancher/k3s/agent/pod-manifests/*.json 2>/dev/null
+}
 answer() {
     case $2 in
     */nodes\?field*) echo "{\"items\": [{$ready}]}" ;;
-    */pods\?field*) [ ! -e /nopods ] &&
-        sed "s/^{/{\"items\": [{$ready,/; s/\$/]}/" /var/lib/rancher/k3s/agent/pod-manifests/*.json 2>/dev/null ||
-        echo '{"items": []}' ;;
+    */pods\?field*) list_pods || echo '{"items": []}' ;;
     *) answer_about_nodes "$@" ;;
     esac
 }

@@ -10,7 +10,7 @@ use super::{SCENE_SEED, two_homes};
 fn two_nodes_move_to_the_network_that_still_works() {
     let mut sites = Sites::new(SCENE_SEED);
     let [one, other] = [10, 11].map(|number| sites.server(number));
-    [one, other].into_iter().for_each(|node| sites.add_card(node, 1, false));
+    [one, other].into_iter().for_each(|node| sites.add_card(node, 1));
     sites.run(20_000);
     assert_eq!(sites.path(one, other), Path::default());
     assert_eq!(sites.nodes[one].detours.len(), 0);
@@ -33,7 +33,7 @@ fn two_nodes_move_to_the_network_that_still_works() {
 fn a_silent_agent_with_two_addresses_loses_no_packets() {
     let mut sites = Sites::new(SCENE_SEED);
     let [one, other] = [10, 11].map(|number| sites.server(number));
-    sites.add_card(other, 1, false);
+    sites.add_card(other, 1);
     sites.run(20_000);
     sites.nodes[other].skips_path_messages = true;
     assert_eq!(sites.lost_ms(other, one, 60_000), 0);
@@ -48,8 +48,8 @@ fn a_node_that_joins_the_lan_of_a_peer_is_direct_within_half_a_minute() {
         assert_eq!(sites.next_hop(one, other), Some(server));
 
         if keeps_uplink {
-            sites.add_card(one, 1, false);
-            sites.add_card(other, 1, false);
+            sites.add_card(one, 1);
+            sites.add_card(other, 1);
         } else {
             sites.move_beside(other, one, 66);
         }

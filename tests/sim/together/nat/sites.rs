@@ -115,9 +115,17 @@ impl Sites {
         router.mappings.clear();
     }
 
-    /// Connects the second interface of a node to the network with this `number`. With `takes_gossip`, gossip shows the
-    /// node at that address, while its record keeps its endpoint.
-    pub fn add_card(&mut self, at: usize, number: u8, takes_gossip: bool) {
+    /// Connects the second interface of a node to the network with this `number`.
+    pub fn add_card(&mut self, at: usize, number: u8) {
+        self.connect_card(at, number, false);
+    }
+
+    /// Like [`Self::add_card`], but gossip shows the node at the new address, while its record keeps its endpoint.
+    pub fn add_card_with_gossip(&mut self, at: usize, number: u8) {
+        self.connect_card(at, number, true);
+    }
+
+    fn connect_card(&mut self, at: usize, number: u8, takes_gossip: bool) {
         let card = Ipv4Addr::new(172, 16, number, 10 + at as u8);
         self.network.hosts[at].card = Some(card);
         if takes_gossip {

@@ -44,9 +44,9 @@ fn run(seed: usize, kinds: usize, fault: Option<Fault>) -> Result<(), (Violation
             0 => sites.renumber(homes[node % 3], number),
             1 => sites.restart_agent(node),
             2 => sites.reboot(node),
-            4 => [node, other].into_iter().for_each(|node| sites.add_card(node, number, false)),
+            4 => [node, other].into_iter().for_each(|node| sites.add_card(node, number)),
             5 if !servers.contains(&node) => sites.move_beside(node, homes[other % 3], number),
-            6 => sites.add_card(node, number, true),
+            6 => sites.add_card_with_gossip(node, number),
             _ => {
                 sites.power_off(node);
                 sites.run(rng.below(30_000) as u64);

@@ -31,7 +31,7 @@ fn await_notice(scenario: &mut Scenario, at: usize, limit: Duration) -> Outcome 
 /// Lets node 0 expel or rotate, while `victim` crashes after this many crash `points`. Returns whether the victim has
 /// got that far.
 fn change_with_crash(scenario: &mut Scenario, expels: bool, victim: usize, points: usize) -> Outcome<bool> {
-    scenario.steal(3, false);
+    scenario.steal(3);
     scenario.record_step(format!("n{victim} will crash after {points} crash points"));
     scenario.cluster.world.hosts[victim].crash_in = Some(points);
     let is_recorded = if expels { scenario.expel(0, 3)? } else { scenario.rotate(0)? };
@@ -71,8 +71,8 @@ fn a_change_survives_a_crash_before_and_after_every_write() {
 #[test]
 fn thirty_nodes_share_one_key_within_a_minute_of_concurrent_commands_and_a_power_loss() {
     run_scenario(30, |scenario| {
-        scenario.steal(29, true);
-        scenario.steal(28, false);
+        scenario.steal_and_ignore_expulsion(29);
+        scenario.steal(28);
         scenario.partition(&Vec::from_iter(10..20), 1);
 
         assert!(scenario.expel(0, 29)?);
@@ -89,7 +89,7 @@ fn thirty_nodes_share_one_key_within_a_minute_of_concurrent_commands_and_a_power
 #[test]
 fn a_node_returns_after_many_changes_without_the_identities_that_it_has_met() {
     run_scenario(5, |scenario| {
-        scenario.steal(4, true);
+        scenario.steal_and_ignore_expulsion(4);
         scenario.partition(&[3], 1);
         assert!(scenario.expel(0, 4)?);
 
@@ -109,7 +109,7 @@ fn a_node_returns_after_many_changes_without_the_identities_that_it_has_met() {
 #[test]
 fn a_planted_identity_is_listed_and_a_member_until_it_is_expelled_too() {
     run_scenario(4, |scenario| {
-        scenario.steal(3, false);
+        scenario.steal(3);
         let planted = scenario.take_fresh_identity(0);
         scenario.pass(10 * SECOND)?;
         assert!(scenario.expel(0, 3)?);
@@ -123,7 +123,7 @@ fn a_planted_identity_is_listed_and_a_member_until_it_is_expelled_too() {
 #[test]
 fn a_node_that_gossip_has_forgotten_can_be_expelled() {
     run_scenario(4, |scenario| {
-        scenario.steal(3, false);
+        scenario.steal(3);
         scenario.power_off(3);
         scenario.pass(MINUTE)?;
 
@@ -146,7 +146,7 @@ fn a_node_that_gossip_has_forgotten_can_be_expelled() {
 #[test]
 fn nodes_whose_writes_fail_take_the_new_key_and_say_that_it_is_not_saved() {
     run_scenario(4, |scenario| {
-        scenario.steal(3, false);
+        scenario.steal(3);
         (0..2).for_each(|at| scenario.cluster.world.hosts[at].disk_full = true);
 
         assert!(scenario.expel(0, 3)?);
@@ -202,7 +202,7 @@ fn both_sides_show_a_mutual_expulsion_and_the_key_of_one_side_ends_it() {
 #[test]
 fn an_expulsion_is_upheld_if_it_was_accepted_before_its_author_was_expelled() {
     run_scenario(5, |scenario| {
-        scenario.steal(1, false);
+        scenario.steal(1);
         scenario.partition(&[4], 1);
         assert!(scenario.expel(0, 1)?);
         scenario.pass(10 * SECOND)?;
@@ -215,7 +215,7 @@ fn an_expulsion_is_upheld_if_it_was_accepted_before_its_author_was_expelled() {
 #[test]
 fn an_expulsion_is_void_if_its_author_was_expelled_before() {
     run_scenario(5, |scenario| {
-        scenario.steal(0, false);
+        scenario.steal(0);
         scenario.partition(&[4], 1);
         assert!(scenario.expel(4, 0)?);
         scenario.pass(SECOND)?;
@@ -229,7 +229,7 @@ fn an_expulsion_is_void_if_its_author_was_expelled_before() {
 #[test]
 fn a_node_whose_expulsion_is_invalid_takes_no_older_key_that_it_has_missed() {
     run_scenario(4, |scenario| {
-        scenario.steal(3, true);
+        scenario.steal_and_ignore_expulsion(3);
         scenario.partition(&[1], 1);
 
         assert!(scenario.rotate(0)?);
@@ -254,7 +254,7 @@ fn a_node_whose_expulsion_is_invalid_takes_no_older_key_that_it_has_missed() {
 #[test]
 fn a_node_is_told_of_its_expulsion_although_it_has_answered_before() {
     run_scenario(3, |scenario| {
-        scenario.steal(2, false);
+        scenario.steal(2);
         for at in 0..2 {
             assert!(scenario.rotate(at)?);
             scenario.pass(10 * SECOND)?;
@@ -268,7 +268,7 @@ fn a_node_is_told_of_its_expulsion_although_it_has_answered_before() {
 #[test]
 fn the_last_report_of_an_expelled_node_holds_up_no_change() {
     run_scenario(4, |scenario| {
-        scenario.steal(3, false);
+        scenario.steal(3);
         scenario.cluster.agents[3].stalls = true;
         assert!(scenario.rotate(3)?);
         scenario.pass(10 * SECOND)?;
@@ -283,10 +283,10 @@ fn the_last_report_of_an_expelled_node_holds_up_no_change() {
 fn a_node_with_a_superseded_key_says_so_although_it_is_not_alone() {
     run_scenario(3, |scenario| {
         let old = scenario.key(0);
-        let first = scenario.cluster.add(&old, 0, false);
+        let first = scenario.cluster.add(&old, 0);
         scenario.partition(&[2, first], 1);
         scenario.approach(first, 2);
-        let second = scenario.cluster.add(&old, first, false);
+        let second = scenario.cluster.add(&old, first);
 
         assert!(scenario.rotate(0)?);
         scenario.pass(20 * SECOND)?;
@@ -302,7 +302,7 @@ fn a_node_with_a_superseded_key_says_so_although_it_is_not_alone() {
 #[test]
 fn an_identity_under_a_key_of_the_thief_gets_no_grace_period() {
     run_scenario(3, |scenario| {
-        scenario.steal(2, false);
+        scenario.steal(2);
         let planted = scenario.install_own_key(2);
         scenario.pass(2 * SECOND)?;
         scenario.serf_step(2, KeyStep::Use, &planted);
@@ -320,7 +320,7 @@ fn an_identity_under_a_key_of_the_thief_gets_no_grace_period() {
 #[test]
 fn a_tunnel_from_before_a_restart_gets_no_grace_period_unless_it_is_to_a_member() {
     run_scenario(3, |scenario| {
-        scenario.steal(2, false);
+        scenario.steal(2);
         scenario.partition(&[1], 1);
         scenario.cluster.world.hosts[1].disk_full = true;
 
@@ -338,7 +338,7 @@ fn a_tunnel_from_before_a_restart_gets_no_grace_period_unless_it_is_to_a_member(
 #[test]
 fn a_thief_cannot_have_an_absent_node_uphold_its_expulsions() {
     run_scenario(4, |scenario| {
-        scenario.steal(3, true);
+        scenario.steal_and_ignore_expulsion(3);
         scenario.partition(&[2], 1);
         scenario.partition(&[3], 2);
 
@@ -368,7 +368,7 @@ fn an_expulsion_by_a_node_that_joined_after_an_earlier_one_is_upheld_too() {
 
         scenario.pass(5 * SECOND)?;
         let key = scenario.key(0);
-        let author = scenario.cluster.add(&key, 0, false);
+        let author = scenario.cluster.add(&key, 0);
         scenario.pass(10 * SECOND)?;
 
         scenario.partition(&[4], 1);
@@ -397,7 +397,7 @@ fn a_node_gets_the_key_after_a_copy_of_its_disk_has_run_under_another_name() {
 #[test]
 fn a_thief_gains_no_identity_by_passing_on_only_the_later_of_two_expulsions() {
     run_scenario(4, |scenario| {
-        scenario.steal(3, true);
+        scenario.steal_and_ignore_expulsion(3);
         let planted = scenario.take_fresh_identity(0);
         scenario.pass(10 * SECOND)?;
 
@@ -426,7 +426,7 @@ fn a_thief_gains_no_identity_by_passing_on_only_the_later_of_two_expulsions() {
 #[test]
 fn a_node_that_joined_by_a_void_key_is_shown_the_expulsion_that_voids_it() {
     run_scenario(4, |scenario| {
-        scenario.steal(3, true);
+        scenario.steal_and_ignore_expulsion(3);
         assert!(scenario.rotate(0)?);
         scenario.pass(5 * SECOND)?;
 
@@ -449,7 +449,7 @@ fn a_node_that_joined_by_a_void_key_is_shown_the_expulsion_that_voids_it() {
 fn a_node_that_only_follows_the_steps_of_serf_takes_part_in_a_rotation() {
     run_scenario(4, |scenario| {
         let first = scenario.key(0);
-        let older = scenario.cluster.add(&first, 0, true);
+        let older = scenario.cluster.add_older(&first, 0);
         scenario.pass(20 * SECOND)?;
 
         for at in [0, 1] {

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use super::scenario::{Outcome, Scenario};
-use super::two_clusters::Story;
+use super::two_clusters::{AfterMove, FirstKey, Story};
 use crate::regression::Regression;
 use crate::seed;
 
@@ -24,7 +24,7 @@ fn assert_found(regression: Regression, rule: u8, script: fn(&mut Scenario) -> O
 
 /// Node 0 expels node 4 while node 3 is partitioned. Node 0 then loses power, and boots again when the partition heals.
 fn expel_during_an_absence(scenario: &mut Scenario) -> Outcome {
-    scenario.steal(4, false);
+    scenario.steal(4);
     scenario.partition(&[3], 1);
     assert!(scenario.expel(0, 4)?);
     scenario.pass(CHANGE_TIME)?;
@@ -50,10 +50,10 @@ fn a_grace_period_for_an_expelled_peer_breaks_rule_4() {
 #[test]
 fn carrying_expulsions_into_another_cluster_breaks_rule_8() {
     assert_found(Regression::CarriesExpulsions, 8, |scenario| {
-        let mut story = Story::begin(scenario, false)?;
-        story.move_away(0, 1, true)?;
+        let mut story = Story::begin(scenario, FirstKey::Different)?;
+        story.move_away(0, 1, AfterMove::Expel)?;
         story.settle()?;
-        story.move_away(0, 2, false)?;
+        story.move_away(0, 2, AfterMove::Nothing)?;
         story.settle()
     });
 }
@@ -61,7 +61,7 @@ fn carrying_expulsions_into_another_cluster_breaks_rule_8() {
 #[test]
 fn taking_the_word_of_an_expelled_node_breaks_rule_5() {
     assert_found(Regression::TakesRelayedExpulsion, 5, |scenario| {
-        scenario.steal(4, true);
+        scenario.steal_and_ignore_expulsion(4);
         scenario.partition(&[3, 4], 1);
 
         assert!(scenario.expel(0, 4)?);

@@ -87,8 +87,8 @@ impl<'a> RandomScenario<'a> {
         let thieves = if scenario.keepers.len() > 3 { 1 + rng.below(2) } else { 1 };
         for _ in 0..thieves {
             let stolen = scenario.keepers[rng.below(scenario.keepers.len())];
-            let is_deaf = rng.below(2) == 0;
-            scenario.steal(stolen, is_deaf);
+            let ignores_expulsion = rng.below(2) == 0;
+            scenario.add_thief(stolen, ignores_expulsion);
         }
         let mut commanders = scenario.keepers.clone();
         let target = commanders.pop().expect("two nodes are kept");

@@ -88,7 +88,7 @@ impl Scenario {
     /// Starts a new node with the key that `inviter` uses.
     pub fn invite(&mut self, inviter: usize) -> usize {
         let key = self.key(inviter);
-        let at = self.cluster.add(&key, inviter, false);
+        let at = self.cluster.add(&key, inviter);
         self.newcomers.push(Newcomer { at, inviter });
         self.record_step(format!("n{inviter} invites n{at} with {}", key.fingerprint()));
         at
@@ -161,12 +161,21 @@ impl Scenario {
         owned.into_iter().for_each(|at| self.boot(at));
     }
 
-    /// Hands a node to a new thief. With `is_deaf`, the thief's agents ignore the statements that expel that node.
-    pub fn steal(&mut self, at: usize, is_deaf: bool) {
+    /// Hands a node to a new thief.
+    pub fn steal(&mut self, at: usize) {
+        self.add_thief(at, false);
+    }
+
+    /// Hands a node to a new thief, whose agents ignore the statements that expel that node.
+    pub fn steal_and_ignore_expulsion(&mut self, at: usize) {
+        self.add_thief(at, true);
+    }
+
+    pub fn add_thief(&mut self, at: usize, ignores_expulsion: bool) {
         self.keepers.retain(|keeper| *keeper != at);
         self.thieves.push(Thief::new(&self.cluster, at));
-        self.cluster.agents[at].ignores = is_deaf.then(|| self.id(at).to_string());
-        self.record_step(format!("n{at} is stolen; it ignores its expulsion: {is_deaf}"));
+        self.cluster.agents[at].ignores = ignores_expulsion.then(|| self.id(at).to_string());
+        self.record_step(format!("n{at} is stolen; it ignores its expulsion: {ignores_expulsion}"));
     }
 
     /// The first thief starts a new identity in the partition of the node `near`, with that node's key if the thief
@@ -178,7 +187,7 @@ impl Scenario {
         let (random, _) = stolen_keys.values().nth(index).expect("the thief has a key");
         let knows_wanted = stolen_keys.values().any(|(key, _)| *key == wanted);
         let key = if knows_wanted { wanted } else { random.clone() };
-        let at = self.cluster.add(&key, near, false);
+        let at = self.cluster.add(&key, near);
         self.cluster.agents[at].ignores = self.cluster.agents[self.thieves[0].machines[0]].ignores.clone();
         self.thieves[0].machines.push(at);
         self.record_step(format!("the thief starts n{at} beside n{near} with {}", key.fingerprint()));

@@ -25,7 +25,8 @@ fn a_node_that_is_invited_changes_no_other_membership_in_its_new_cluster() {
     let runs = number("MOVES_RUNS", SAMPLE_RUNS);
     let mut failed = Vec::new();
     for seed in (0..runs as u64).map(|run| first.wrapping_add(run)) {
-        if let Err(violation) = Scenario::run(seed, 3, |scenario| Story::begin(scenario, seed % 3 > 0)?.run()) {
+        let first_key = if seed % 3 > 0 { FirstKey::Same } else { FirstKey::Different };
+        if let Err(violation) = Scenario::run(seed, 3, |scenario| Story::begin(scenario, first_key)?.run()) {
             eprintln!("{violation:?}replay it with SWIM_SEED={seed} MOVES_RUNS=1\n");
             failed.push(seed);
         }
@@ -42,6 +43,20 @@ struct Home {
     former: BTreeSet<usize>,
 }
 
+/// The first key of the second cluster, compared with that of the first cluster.
+#[derive(Clone, Copy, PartialEq)]
+pub enum FirstKey {
+    Same,
+    Different,
+}
+
+/// What a cluster does about a machine that has moved away.
+#[derive(Clone, Copy, PartialEq)]
+pub enum AfterMove {
+    Expel,
+    Nothing,
+}
+
 pub struct Story<'a> {
     scenario: &'a mut Scenario,
     homes: [Home; 2],
@@ -49,15 +64,15 @@ pub struct Story<'a> {
 
 impl<'a> Story<'a> {
     /// Founds a second cluster of three, with the same first key or with another one.
-    pub fn begin(scenario: &'a mut Scenario, same_key: bool) -> Outcome<Story<'a>> {
+    pub fn begin(scenario: &'a mut Scenario, first_key: FirstKey) -> Outcome<Story<'a>> {
         let first = Home { members: std::mem::take(&mut scenario.keepers), ..Home::default() };
         let mut story = Story { scenario, homes: [first, Home::default()] };
-        let key = if same_key { story.scenario.key(0) } else { story.new_key() };
+        let key = if first_key == FirstKey::Same { story.scenario.key(0) } else { story.new_key() };
         let founder = story.scenario.cluster.agents.len();
-        story.homes[1].members = (0..3).map(|_| story.scenario.cluster.add(&key, founder, false)).collect();
+        story.homes[1].members = (0..3).map(|_| story.scenario.cluster.add(&key, founder)).collect();
         story.check()?;
         // Until both clusters have rotated, the key in an invitation to one would be an earlier key of the other.
-        if same_key {
+        if first_key == FirstKey::Same {
             let earlier = story.below(2);
             story.rotate(earlier, 1)?;
             story.rotate(1 - earlier, 1)?;
@@ -71,8 +86,8 @@ impl<'a> Story<'a> {
             match self.below(16) {
                 0..8 => {
                     let at = self.member(home);
-                    let expels = self.below(2) == 0;
-                    self.move_away(home, at, expels)?;
+                    let after_move = if self.below(2) == 0 { AfterMove::Expel } else { AfterMove::Nothing };
+                    self.move_away(home, at, after_move)?;
                 }
                 8 | 9 => self.rotate(home, 1)?,
                 10 => self.rotate(home, ROTATIONS_PER_SUMMARY)?,
@@ -121,8 +136,8 @@ impl<'a> Story<'a> {
         }
     }
 
-    /// Moves a machine to the other cluster. With `expels`, its former cluster then expels it.
-    pub fn move_away(&mut self, home: usize, at: usize, expels: bool) -> Outcome {
+    /// Moves the machine `at` from the cluster `home` to the other one.
+    pub fn move_away(&mut self, home: usize, at: usize, after_move: AfterMove) -> Outcome {
         if self.homes[home].members.len() == 1 || self.homes[1 - home].former.contains(&at) {
             return Ok(());
         }
@@ -134,7 +149,7 @@ impl<'a> Story<'a> {
         self.homes[1 - home].members.push(at);
         self.check()?;
         let by = self.member(home);
-        if expels && self.scenario.expel(by, at)? {
+        if after_move == AfterMove::Expel && self.scenario.expel(by, at)? {
             self.homes[home].expelled.insert(at);
         }
         Ok(())
@@ -145,7 +160,7 @@ impl<'a> Story<'a> {
         let [near, .., far] = self.homes[home].members[..] else { return Ok(()) };
         let key = self.scenario.key(near);
         self.scenario.partition(&[far], 1);
-        let [kept, left_out] = [near, far].map(|inviter| self.scenario.cluster.add(&key, inviter, false));
+        let [kept, left_out] = [near, far].map(|inviter| self.scenario.cluster.add(&key, inviter));
         self.scenario.pass(SEEK_TIME)?;
         assert!(self.scenario.rotate(left_out)?);
         assert!(self.scenario.rotate(near)?);
