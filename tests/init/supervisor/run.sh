@@ -783,12 +783,15 @@ replaced_table() {
 odd_scripts() {
     echo "echo plain \$1; exec cat" >plain
     printf '#!/bin/sh\r\necho windows\r\n' >windows
-    chmod +x plain windows
+    printf '#!/usr/bin/env sh\r\necho windows\r\n' >by-env
+    chmod +x plain windows by-env
     printf '[program:plain]\ncommand=./plain word\nstdout_logfile=plain.log\n[program:windows]\ncommand=./windows\n' >s.conf
+    printf '[program:by-env]\ncommand=./by-env\n' >>s.conf
     supervisord -n -c s.conf >out 2>&1 &
 
     await_line plain.log '^plain word$'
     await_line out 'unable to execute .*windows: .*its first line ends in CR LF'
+    await_line out 'by-env: its first line ends in CR LF'
 }
 
 # The shell exits only after the server has recorded a signal: the kernel would merge two that are pending at once.

@@ -79,12 +79,18 @@ pub(crate) fn run(LaunchArgs { stdout, stderr, user, listener, directory }: &Lau
     let file =
         find(program).map_err(|(code, errno)| unable(code, "execute", program, io::Error::from_raw_os_error(errno)))?;
 
+    let header = header(&file);
+    if passes_cr_to_env(&header) {
+        // The exec succeeds, and the complaint of `env` goes to the program's log.
+        warn!("{program}: {}", messages::CR_LF);
+    }
+
     let original_stderr = io::stderr().as_fd().try_clone_to_owned();
     report_ready();
     let cause = exec(&mut command, arguments);
     // glibc runs a script without an interpreter line by the shell, and musl does not, so that is done here. The failed
     // exec has already put the streams in place.
-    if cause.raw_os_error() == Some(libc::ENOEXEC) && !is_binary(&file) {
+    if cause.raw_os_error() == Some(libc::ENOEXEC) && !header.starts_with(b"\x7fELF") {
         exec(Command::new("/bin/sh").arg(&file), arguments);
     }
 
@@ -101,9 +107,18 @@ fn exec(command: &mut Command, arguments: &[String]) -> io::Error {
     command.args(arguments).exec()
 }
 
-fn is_binary(file: &str) -> bool {
-    let mut magic = [0; 4];
-    File::open(file).and_then(|mut file| file.read_exact(&mut magic)).is_ok() && magic == *b"\x7fELF"
+/// The start of `file`, as far as the kernel reads it; empty if it cannot be read.
+fn header(file: &str) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    drop(File::open(file).and_then(|file| file.take(256).read_to_end(&mut bytes)));
+    bytes
+}
+
+/// Whether `header` begins like `#!/usr/bin/env bash`, and that line ends in CR LF. `env -S` takes the CR for a space.
+fn passes_cr_to_env(header: &[u8]) -> bool {
+    let text = String::from_utf8_lossy(header);
+    let line = text.split('\n').next().unwrap_or_default();
+    line.starts_with("#!") && line.ends_with('\r') && line.contains("/env ") && !line.contains(" -S")
 }
 
 /// Why the exec of `program` has failed, although its `file` exists. The words are those of PID 1.
