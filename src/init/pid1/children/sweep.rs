@@ -191,7 +191,8 @@ fn read_again(file: &File, wanted: &BTreeSet<i32>) -> BTreeSet<i32> {
     let mut at = 0;
     let mut found = BTreeSet::new();
     while let Ok(length @ 1..) = file.read_at(&mut page, at) {
-        found.extend(pids(page.get(..length).unwrap_or_default()));
+        // A set is built from nearly sorted pids much faster than by inserting each.
+        found.append(&mut pids(page.get(..length).unwrap_or_default()).collect());
         at = at.saturating_add(length as u64);
         if wanted.is_subset(&found) {
             break;

@@ -271,7 +271,10 @@ impl LogPipes {
     /// output. The main process gets the pipe with its original flags, and writes a separator first. Any other command
     /// opens the pipe again.
     pub fn writer(&mut self, id: UnitId, unit: &Unit, role: Role) -> Option<(RawFd, LogPipe)> {
-        let pipe = self.pipes.iter_mut().find(|pipe| pipe.owner == Owner::Unit(id))?;
+        // The pipes are created in the order of the units, so the search begins where this one usually is.
+        let usual = id.index().min(self.pipes.len());
+        let (before, after) = self.pipes.split_at_mut_checked(usual)?;
+        let pipe = after.iter_mut().chain(before).find(|pipe| pipe.owner == Owner::Unit(id))?;
         let write = pipe.write.as_ref()?.as_raw_fd();
         if unit.attributes.changes_identity() {
             let _ = descriptor::make_world_writable(write);

@@ -33,6 +33,7 @@ use crate::program::snapshot_memfd::SpawnRecord;
 use crate::{Errno, Pidfd, descriptor, raw_syscall};
 use child_setup::{CStringList, ChildSetup, REPORT_BYTES, Report, child_main, error, parse_report};
 use child_stack::Stack;
+pub use child_stack::trim_stacks;
 use exec_attributes::Scratch;
 use failure::Failure;
 pub use interpreter::missing_interpreter;
