@@ -82,6 +82,34 @@ fn without_cap_chown_a_start_takes_another_directory() {
 }
 
 #[test]
+fn jobs_and_sockets_outlast_a_directory_that_cannot_be_taken_back() {
+    need!(kit::no_namespaces());
+    let entrypoint = "sh -c 'mount -t tmpfs none /dev/shm; exec setpriv --bounding-set -chown \"$@\"' sh {}";
+    let job = |schedule: &str| {
+        format!("[unit.job]\ntype = \"oneshot\"\nschedule = \"{schedule}\"\nexec = [\"echo\", \"the job runs\"]\n")
+    };
+    let node = Plan::new("lost").table(&(table() + &job("0 0 29 2 *"))).started_as(entrypoint).start();
+    node.wait_state("web", "up");
+    node.wait_state("jobd", "up");
+    let client = UnixDatagram::unbound().expect("a socket");
+    client.connect(node.dir.join("run/cluster-os/notify/web.sock")).expect("connected");
+
+    node.wait_idle();
+    node.pause();
+    assert!(Command::new("chown").args(["-R", "65534"]).arg(node.dir.join("run")).status().expect("chown").success());
+    node.resume();
+    node.wait_for("out", "the status is in /run/cluster-os-0");
+
+    request(&node, &["restart", "web", "--wait"]);
+    client.send(b"STATUS=connected").expect("it is the same socket");
+
+    // Only the status in the new directory has this schedule.
+    fs::write(node.dir.join("units.toml"), job("every 1s")).expect("the table");
+    request(&node, &["reload"]);
+    node.wait_for("out", "the job runs");
+}
+
+#[test]
 fn a_link_in_place_of_the_directory_is_not_followed() {
     need!(kit::no_namespaces());
     let node = Plan::new("linked").table(&table()).start();

@@ -874,6 +874,76 @@ few_capabilities() {
     [ -z "$(find /tmp /dev/shm -mindepth 1)" ]
 }
 
+# `lose_directories COMMAND...` gives /run, and then /tmp, to another user. COMMAND takes from the init a privilege that
+# it would need to take its directories back.
+lose_directories() {
+    mkdir -m 777 /var/log/app
+    cd /var/log/app
+    printf '[supervisord]\nlogfile=s.log\n[program:a]\ncommand=sh -c "echo $$; exec cat"\nstdout_logfile=a.log\n' >s.conf
+    printf 'autorestart=true\nstartsecs=0\n' >>s.conf
+    "$@" supervisord -n -c s.conf >out 2>&1 &
+    await_line a.log .
+    await_line s.log 'success: a'
+
+    local directory count=1
+    for directory in /run /tmp; do
+        # A file may be replaced meanwhile.
+        chown -R 12345 $directory || true
+        kill "$(tail -n 1 a.log)"
+        count=$((count + 1))
+        within 30 prints "^$count " wc -l a.log
+        # The server writes this line, so it has followed the status.
+        within 30 prints "^$count$" grep -c 'success: a' s.log
+        await_state a RUNNING
+    done
+
+    printf '[program:b]\ncommand=sh -c "echo kept; exec cat"\nstdout_logfile=AUTO\nstderr_logfile=b.err\nstartsecs=0\n' >>s.conf
+    supervisorctl update
+    within 30 prints kept supervisorctl tail b
+    within 30 "$@" initctl status
+
+    kill $!
+    wait $!
+    [ -z "$(ls -A /dev/shm)" ]
+}
+lost_by_a_user() { lose_directories "${nobody[@]}"; }
+lost_without_chown() { lose_directories setpriv --bounding-set=-chown; }
+lost_without_dac_override() { lose_directories setpriv --bounding-set=-all,+chown; }
+
+lost_and_given_back() {
+    chmod 755 /run
+    chmod 777 .
+    printf '[program:a]\ncommand=cat\nstdout_logfile=a.log\nstartsecs=0\n' >s.conf
+    "${nobody[@]}" supervisord -n -c s.conf >out 2>&1 &
+    await_state a RUNNING
+
+    # The program still writes to the FIFO that was given away.
+    chown -R 12345 /tmp
+    within 30 compgen -G '/dev/shm/initctl-run-*/record.json'
+    "${nobody[@]}" initctl restart --wait log-files
+    echo kept >"/proc/$(supervisorctl pid a)/fd/1"
+    await_line a.log kept
+
+    chown -R nobody /tmp
+    printf '[program:b]\ncommand=cat\nstartsecs=0\n' >>s.conf
+    supervisorctl update
+    await_state b RUNNING
+}
+
+given_away_after_kills() {
+    local count pid pids
+    for count in 1 2 3; do
+        rm -f a.log
+        start_in_shm
+        within 30 "${nobody[@]}" initctl status
+
+        mapfile -t pids < <(echo $! && children $!)
+        kill -KILL "${pids[@]}" || true
+        for pid in "${pids[@]}"; do within 30 test ! -e "/proc/$pid"; done
+        chown -R 12345 /dev/shm
+    done
+}
+
 # PID 1 is stopped, so a call that waited for it would fail. A stalled logd fails the health check.
 prompt_calls() {
     with_port <<<$'[program:a]\ncommand=sh -c "until [ -e go ]; do sleep 0.1; done; echo line; exec cat"'
@@ -951,7 +1021,8 @@ case ${1:-} in
             long_call costly_calls crash_during_reload full_output other_names reload_by_a_program crontab_and_procfile \
             own_lines emptied_directory emptied_at_the_start similar_directory full_directory leftovers \
             few_capabilities prompt_calls given_away_before given_away_later made_readable replaced_table odd_scripts \
-            one_stop_signal; do
+            one_stop_signal lost_by_a_user lost_without_chown lost_without_dac_override lost_and_given_back \
+            given_away_after_kills; do
             check "$name" "$0" --isolated "$name"
         done
     else

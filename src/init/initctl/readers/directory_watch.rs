@@ -65,6 +65,14 @@ impl Watch {
         Watch { parent, ..self }
     }
 
+    /// Also reports that a writer closes `file`, if that exists.
+    pub fn with_close_of(self, file: &Path) -> Watch {
+        if let Some(inotify) = &self.inotify {
+            let _ = inotify.add_watch(file, AddWatchFlags::IN_CLOSE_WRITE);
+        }
+        self
+    }
+
     /// The descriptor to wait for; `None` if the caller has to poll.
     pub fn descriptor(&self) -> Option<RawFd> {
         self.inotify.as_ref().map(|inotify| inotify.as_fd().as_raw_fd())

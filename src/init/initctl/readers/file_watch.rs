@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use nix::sys::inotify::AddWatchFlags;
 
 use super::directory_watch::{POLL_INTERVAL, Watch};
+use units::control::status::LOCK_FILE;
 
 /// The first pause between two polls. Later ones are a quarter of the time so far.
 const MIN_POLL_INTERVAL: Duration = Duration::from_micros(100);
@@ -45,6 +46,13 @@ impl FileWatch {
         watch
     }
 
+    /// Expects the next version at `path`.
+    pub fn move_to(&mut self, path: PathBuf) {
+        self.path = path;
+        self.inotify = None;
+        self.polling_since = Instant::now();
+    }
+
     /// The descriptor to wait for, if there is one.
     pub fn descriptor(&self) -> Option<RawFd> {
         self.inotify.as_ref()?.descriptor()
@@ -67,7 +75,9 @@ impl FileWatch {
             }
         } else if !self.is_missing && self.polling_since.elapsed() >= POLLING_TIME {
             let flags = AddWatchFlags::IN_MOVED_TO | AddWatchFlags::IN_CLOSE_WRITE | AddWatchFlags::IN_DELETE;
-            self.inotify = self.path.parent().and_then(|directory| Watch::new(directory, flags).ok());
+            let watch = self.path.parent().and_then(|directory| Watch::new(directory, flags).ok());
+            // PID 1 closes its lock when it moves to another directory.
+            self.inotify = watch.map(|watch| watch.with_close_of(&self.path.with_file_name(LOCK_FILE)));
         }
 
         let is_new = self.compare();

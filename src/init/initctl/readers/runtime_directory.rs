@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use super::proc_status::read_proc;
 use crate::target::Target;
 use sys::file::lock::{Holder, holder};
+use sys::file::own_directory::first_usable;
 use sys::process;
 use units::control::status::{
     FALLBACK_RUNTIME_DIR_PREFIXES, LOCK_FILE, RUNTIME_DIR, USER_RUNTIME_DIR_PREFIX, number_of,
@@ -50,7 +51,7 @@ pub(crate) fn find(target: &Target) -> (PathBuf, Owner) {
         if !is_run_in_use {
             user_directories.extend(list_user_directories(&within(prefix)));
         } else if let user @ 1.. = process::own_user() {
-            let own_directory = within(&format!("{prefix}{user}"));
+            let own_directory = first_usable(&within(&format!("{prefix}{user}")));
             if own_directory.is_dir() {
                 user_directories.push(own_directory);
             }
@@ -107,12 +108,15 @@ fn directories(first: PathBuf) -> Vec<(PathBuf, Owner)> {
     [first].into_iter().chain(further).map(with_owner).collect()
 }
 
-/// Lists the directories of other users. Their names are the file name of `start`, followed by a uid.
+/// Lists the directories of other users. Their names are the file name of `start`, followed by a uid, and perhaps
+/// by a dot and a number.
 fn list_user_directories(start: &Path) -> Vec<PathBuf> {
     let (Some(run), Some(start)) = (start.parent(), start.file_name().and_then(OsStr::to_str)) else {
         return Vec::new();
     };
-    let is_user = |name: &String| name.strip_prefix(start).is_some_and(|user| user.parse::<u32>().is_ok());
+    let is_user = |name: &String| {
+        name.strip_prefix(start).is_some_and(|rest| rest.split('.').all(|part| part.parse::<u32>().is_ok()))
+    };
     let mut names: Vec<String> = names(run).into_iter().filter(is_user).collect();
     names.sort_unstable();
     names.into_iter().map(|name| run.join(name)).collect()
@@ -148,19 +152,31 @@ fn choose(all: Vec<(PathBuf, Owner)>, wanted: Option<i32>, ancestors: &[i32]) ->
     }
 }
 
+/// The directory to which `pid`, the PID 1 of `target`, has moved from `former`; `None` if it has not moved.
+pub(crate) fn find_moved(target: &Target, pid: i32, former: &Path) -> Option<PathBuf> {
+    let is_held = |directory: &Path| lock_holder(directory) == Some(Holder::Process(pid));
+    if is_held(former) {
+        return None;
+    }
+    let (directory, _) = find(target);
+    (directory != former && is_held(&directory)).then_some(directory)
+}
+
 /// Finds the owner of `directory` by its lock.
 fn owner(directory: &Path) -> Owner {
-    let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
-    let Ok(lock) = File::options().read(true).custom_flags(flags).open(directory.join(LOCK_FILE)) else {
-        return Owner::Unknown;
-    };
-    match holder(&lock) {
-        Ok(Holder::Process(pid)) if is_in_child_namespace(pid) => Owner::Container(pid),
-        Ok(Holder::Process(pid)) => Owner::Process(pid),
-        Ok(Holder::Elsewhere) => Owner::OtherNamespace,
-        Ok(Holder::Free) => Owner::Exited,
-        Err(_) => Owner::Unknown,
+    match lock_holder(directory) {
+        Some(Holder::Process(pid)) if is_in_child_namespace(pid) => Owner::Container(pid),
+        Some(Holder::Process(pid)) => Owner::Process(pid),
+        Some(Holder::Elsewhere) => Owner::OtherNamespace,
+        Some(Holder::Free) => Owner::Exited,
+        None => Owner::Unknown,
     }
+}
+
+fn lock_holder(directory: &Path) -> Option<Holder> {
+    let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
+    let lock = File::options().read(true).custom_flags(flags).open(directory.join(LOCK_FILE)).ok()?;
+    holder(&lock).ok()
 }
 
 /// Whether `pid` has a second pid, in a namespace below ours.

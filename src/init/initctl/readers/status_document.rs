@@ -30,7 +30,8 @@ pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The status document of a node: its directory, and the process that writes it.
 pub(crate) struct Document {
-    directory: PathBuf,
+    target: Target,
+    directory: RefCell<PathBuf>,
     /// Created at the first wait for a change.
     watch: RefCell<Option<FileWatch>>,
     /// A pidfd of the process that writes the document, opened together with `watch`. It reports the exit of that
@@ -108,7 +109,14 @@ impl Document {
             )
         })?;
 
-        Ok(Document { directory, watch: RefCell::new(None), pidfd: OnceCell::new(), writer, last_pid: Cell::new(None) })
+        Ok(Document {
+            target: target.clone(),
+            directory: RefCell::new(directory),
+            watch: RefCell::new(None),
+            pidfd: OnceCell::new(),
+            writer,
+            last_pid: Cell::new(None),
+        })
     }
 
     /// Makes PID 1 rewrite the document of the node `target`, and reads it. If PID 1 does not, warns with the reason
@@ -193,7 +201,7 @@ impl Document {
     }
 
     fn path(&self) -> PathBuf {
-        self.directory.join(FILE_NAME)
+        self.directory.borrow().join(FILE_NAME)
     }
 
     /// Reads and parses the document, without a request to PID 1.
@@ -313,7 +321,19 @@ impl Document {
 
     /// Whether the document was replaced since [`Document::start_watch`] or the last call.
     pub fn has_changed(&self) -> bool {
-        self.watch.borrow_mut().as_mut().is_none_or(FileWatch::compare)
+        self.watch.borrow_mut().as_mut().is_none_or(|watch| self.follow_move(watch) || watch.compare())
+    }
+
+    /// Follows a PID 1 that has taken another directory. Returns whether it has.
+    fn follow_move(&self, watch: &mut FileWatch) -> bool {
+        let Writer::LockHolder(pid) = self.writer else { return false };
+        let Some(moved) = runtime_directory::find_moved(&self.target, pid, &self.directory.borrow()) else {
+            return false;
+        };
+
+        self.directory.replace(moved);
+        watch.move_to(self.path());
+        true
     }
 
     /// Waits until the document is replaced or `limit` has passed. Returns whether it was replaced; the first call
@@ -342,7 +362,11 @@ impl Document {
             if reader.is_some_and(|reader| wait.ready(reader)) {
                 return Err(io::ErrorKind::BrokenPipe.into());
             }
-            if watch.was_replaced()? {
+            let mut is_replaced = watch.was_replaced()?;
+            if self.follow_move(watch) {
+                is_replaced = watch.compare();
+            }
+            if is_replaced {
                 return Ok(true);
             }
             if pidfd.is_some_and(|pidfd| wait.ready(pidfd)) {

@@ -27,6 +27,8 @@ use crate::output::print;
 use base::logging::reason;
 use import::host::parent;
 use import::plan::LogFile;
+use sys::file::is_same_file;
+use sys::file::own_directory::{is_foreign, private_paths};
 use sys::{Errno, Wait};
 
 /// The capacity of a pipe, so that one read empties it.
@@ -68,7 +70,9 @@ fn copy_until_stopped(LogFilesArgs { directory, files, copy, show }: LogFilesArg
     let mut streams = Vec::new();
     for log in files {
         let path = PathBuf::from(log.fifo(&directory));
-        let readers = removed_outputs.iter().filter(|(former, _)| *former == path);
+        let name = path.file_name().unwrap_or_default();
+        let paths: Vec<_> = private_paths(Path::new(&directory)).map(|parent| parent.join(name)).collect();
+        let readers = removed_outputs.iter().filter(|(former, _)| paths.contains(former));
         let readers = readers.filter_map(|(_, link)| open_reader(link).ok()).collect();
         let mut fifo = Fifo { path, readers, writer: None };
         let writer = Writer::new(log);
@@ -133,13 +137,19 @@ fn open_reader(path: &Path) -> io::Result<File> {
     File::options().read(true).custom_flags(libc::O_NONBLOCK).open(path)
 }
 
-/// The deleted FIFOs that processes still have as stdout or stderr: the former path of each, and a link in `/proc` that
-/// leads to it. An earlier `log-files` has read them. This one must continue, or their programs would block.
+/// The FIFOs that were deleted or given away, and that processes still have as stdout or stderr: the former path of
+/// each, and a link in `/proc` that leads to it. An earlier `log-files` has read them. This one must continue, or their
+/// programs would block.
 fn removed_outputs() -> Vec<(PathBuf, PathBuf)> {
     let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
     let links = processes.flat_map(|process| ["fd/1", "fd/2"].map(|name| process.path().join(name)));
     let identify = |link: PathBuf| {
-        let former = PathBuf::from(link.read_link().ok()?.to_str()?.strip_suffix(" (deleted)")?);
+        let target = link.read_link().ok()?;
+        let former = match target.to_str()?.strip_suffix(" (deleted)") {
+            Some(former) => PathBuf::from(former),
+            None if is_foreign(private_directory::split(&target)?.0) => target,
+            None => return None,
+        };
         let fifo = link.metadata().ok().filter(|known| known.file_type().is_fifo())?;
         Some(((former, fifo.ino()), link))
     };
@@ -161,8 +171,7 @@ impl Fifo {
     fn open(&mut self, directory: &Path) -> io::Result<()> {
         let path = directory.join(self.path.file_name().unwrap_or_default());
         create_fifo(&path)?;
-        let inode = path.metadata()?.ino();
-        if self.writer.as_ref().is_some_and(|writer| writer.metadata().is_ok_and(|known| known.ino() == inode)) {
+        if self.writer.as_ref().is_some_and(|writer| is_same_file(writer, &path)) {
             return Ok(());
         }
 

@@ -1,8 +1,9 @@
 //! The private directory of `initctl run`, which has the table, the record and the FIFOs.
 //!
 //! The application may empty `/tmp` or `/dev/shm`. Each of our units then creates its own files again. A directory that
-//! another user may have changed, after a chown or chmod, is removed first. The owner of its parent
-//! can replace it at any time, so every file in it is reached through [`open`].
+//! another user may have changed, after a chown or chmod, is removed first. If the kernel refuses that, the new one
+//! gets the same name in another parent, while the table keeps the first path. The owner of the parent can replace the
+//! directory at any time, so every file in it is reached through [`open`].
 //!
 //! PID 1 removes the directory at its exit, and the next start removes that of a killed PID 1.
 
@@ -23,19 +24,17 @@ use nix::unistd::{geteuid, mkdtemp};
 use crate::exit_code::{Error, FAILURE};
 use crate::readers::proc_status::is_clusteros_init;
 use crate::readers::untrusted_files::{open_regular, read_text};
-use sys::file::own_directory::OwnDirectory;
+use sys::file::own_directory::{OwnDirectory, PRIVATE_MODE, is_private, locate_private, private_paths};
 use sys::file::{dnotify, safe_directory};
 use sys::{Wait, process};
 use units::control::status::{PRIVATE_DIR_PARENTS, PRIVATE_DIR_PREFIX, is_private_directory};
 
-/// Only its owner can enter the directory, because the table may have secrets.
-const MODE: u32 = 0o700;
 /// The name of the file with the pid of the init.
 pub(super) const PID: &str = "pid";
 /// The name of the server's socket for our own programs.
 pub(super) const SOCKET: &str = "events";
 /// The name of the file that the server locks as long as it runs.
-const LOCK: &str = "lock";
+pub(super) const LOCK: &str = "lock";
 
 /// The delay before removed files are created again. By then the program that removes them has finished.
 const REPAIR_DELAY: Duration = Duration::from_millis(50);
@@ -73,10 +72,15 @@ fn create_in(parent: &Path) -> Option<PathBuf> {
     Some(directory)
 }
 
+/// The present path of `directory`, which belongs to our user.
+pub(super) fn locate(directory: &Path) -> PathBuf {
+    locate_private(directory, geteuid().as_raw())
+}
+
 /// Opens `directory`. Fails if it belongs to another user, or others may enter it.
 pub(super) fn open(directory: &Path) -> io::Result<OwnDirectory> {
-    let opened = OwnDirectory::open(directory)?;
-    if !opened.has_mode(MODE) {
+    let opened = OwnDirectory::open(&locate(directory))?;
+    if !opened.has_mode(PRIVATE_MODE) {
         return Err(io::Error::new(ErrorKind::PermissionDenied, "its mode was changed"));
     }
     Ok(opened)
@@ -96,12 +100,6 @@ pub(super) fn list() -> impl Iterator<Item = PathBuf> {
 /// The pid of the init of `directory`.
 pub(super) fn pid(directory: &Path) -> Option<i32> {
     read_text(&directory.join(PID), libc::O_NOFOLLOW).ok()?.trim().parse().ok()
-}
-
-/// Whether `directory` is a directory of `user`, with its mode.
-pub(super) fn is_intact(directory: &Path, user: u32) -> bool {
-    let is_right = |known: fs::Metadata| known.is_dir() && known.uid() == user && known.mode() & 0o777 == MODE;
-    directory.symlink_metadata().is_ok_and(is_right)
 }
 
 /// Whether a killed init has left `directory` behind, and this process may remove it. Root may remove any, because an
@@ -128,18 +126,43 @@ pub(super) fn hold(directory: &Path) -> io::Result<File> {
 
 /// Opens `directory`. Creates it again if it was removed, or has got another owner or mode.
 pub(super) fn restore(directory: &Path) -> io::Result<OwnDirectory> {
-    if !is_intact(directory, geteuid().as_raw()) && restore_mode_if_unchanged(directory).is_none() {
-        // Another of our units may be doing the same. So only the result counts.
-        drop(fs::remove_dir_all(directory).or_else(|_| fs::remove_file(directory)));
-        drop(directory.parent().map(safe_directory::set_sticky_if_world_writable));
-
-        if let Err(cause) = DirBuilder::new().mode(MODE).create(directory)
-            && cause.kind() != ErrorKind::AlreadyExists
-        {
-            return Err(cause);
+    if !is_private(&locate(directory), geteuid().as_raw()) {
+        for path in private_paths(directory) {
+            match replace(&path) {
+                Ok(()) => break,
+                // Only a lasting refusal leads to the next path, so that all our units choose the same one.
+                Err(cause) if is_refusal(&cause) || cause.kind() == ErrorKind::NotFound => {}
+                Err(cause) => return Err(cause),
+            }
         }
     }
     open(directory)
+}
+
+/// Makes `path` a private directory. Another of our units may be doing the same.
+fn replace(path: &Path) -> io::Result<()> {
+    if restore_mode_if_unchanged(path).is_some() {
+        return Ok(());
+    }
+
+    let removal = match path.symlink_metadata() {
+        Ok(found) if found.is_dir() => fs::remove_dir_all(path),
+        Ok(_) => fs::remove_file(path),
+        Err(_) => Ok(()),
+    };
+    if removal.as_ref().is_err_and(is_refusal) {
+        return removal;
+    }
+
+    drop(path.parent().map(safe_directory::set_sticky_if_world_writable));
+    match DirBuilder::new().mode(PRIVATE_MODE).create(path) {
+        Err(cause) if cause.kind() == ErrorKind::AlreadyExists => Ok(()),
+        result => result,
+    }
+}
+
+fn is_refusal(cause: &io::Error) -> bool {
+    matches!(cause.kind(), ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem)
 }
 
 /// Restores the mode of `directory` if others could only read it, and cannot have changed it. It then need not be
@@ -152,7 +175,7 @@ fn restore_mode_if_unchanged(directory: &Path) -> Option<()> {
             opened.open_file(entry.file_name()).ok()?;
         }
     }
-    opened.into_file().set_permissions(Permissions::from_mode(MODE)).ok()
+    opened.into_file().set_permissions(Permissions::from_mode(PRIVATE_MODE)).ok()
 }
 
 /// Connects to the server of `directory`.
@@ -213,8 +236,9 @@ impl DamageWatch {
         let directory = restore(&self.directory)?;
         let handle = File::open(&*directory)?;
         self.watched = if dnotify::watch_damage(&handle).is_ok() { Some(handle) } else { None };
-        // gVisor has no dnotify. And the watch does not report a change that came just before it.
-        let is_watched = self.watched.is_some() && is_intact(&self.directory, geteuid().as_raw());
+        // gVisor has no dnotify. And the watch does not report a change that came just before it, or that the
+        // first path of a moved directory is ours again.
+        let is_watched = self.watched.is_some() && is_private(&self.directory, geteuid().as_raw());
         self.due = (!is_watched).then(|| Instant::now() + RETRY_DELAY);
         Ok(directory)
     }

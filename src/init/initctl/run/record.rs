@@ -25,7 +25,7 @@ use base::logging::reason;
 use import::host::Context;
 use import::plan::{Plan, Program, SERVER};
 use import::server::Address;
-use sys::file::own_directory::OwnDirectory;
+use sys::file::own_directory::{OwnDirectory, is_private, locate_private};
 use sys::process;
 use units::control::status::is_private_directory;
 use units::unit::literal;
@@ -61,25 +61,26 @@ fn directory_of(target: &Target) -> Option<PathBuf> {
 /// Whether `directory` belongs to `user`, and has its files. The server restores the record last.
 fn is_whole(directory: &Path, user: u32) -> bool {
     // For another user the test fails with EACCES, which counts as present.
-    private_directory::is_intact(directory, user) && !matches!(directory.join(RECORD).try_exists(), Ok(false))
+    is_private(directory, user) && !matches!(directory.join(RECORD).try_exists(), Ok(false))
 }
 
-/// Waits while the server restores `directory`, which belongs to an init of `user`.
-fn await_repair(directory: &Path, user: u32) {
+/// Waits while the server restores `directory`, which belongs to an init of `user`. Returns its present path.
+fn await_repair(directory: &Path, user: u32) -> PathBuf {
     let began = Instant::now();
-    while !is_whole(directory, user) && began.elapsed() < REPAIR_TIMEOUT {
+    loop {
+        let path = locate_private(directory, user);
+        if is_whole(&path, user) || began.elapsed() >= REPAIR_TIMEOUT {
+            return path;
+        }
         thread::sleep(POLL_INTERVAL);
     }
 }
 
 /// Waits while the directory of the init `target` is restored: a script may call us right after its `chown -R`.
-fn await_repair_for(target: &Target) {
-    let init = Document::open(target).ok().and_then(|document| document.pid());
-    if let Some(process) = init.and_then(|pid| fs::metadata(format!("/proc/{pid}")).ok())
-        && let Some(directory) = directory_of(target)
-    {
-        await_repair(&directory, process.uid());
-    }
+fn await_repair_for(target: &Target) -> Option<PathBuf> {
+    let pid = Document::open(target).ok()?.pid()?;
+    let user = fs::metadata(format!("/proc/{pid}")).ok()?.uid();
+    Some(await_repair(&directory_of(target)?, user))
 }
 
 /// Makes this process run as the user who owns `directory`. The record there names files to read, and root must not
@@ -90,7 +91,7 @@ pub(super) fn become_owner(directory: &Path) -> Result<(), Error> {
 
 /// The init of `directory`. Root may lack the capability to enter `/proc/PID/root` of another user.
 pub(super) fn target(directory: &Path) -> Option<Target> {
-    Some(Target { pid: Some(private_directory::pid(directory)?), root: Some("/".into()) })
+    Some(Target { pid: Some(private_directory::pid(&private_directory::locate(directory))?), root: Some("/".into()) })
 }
 
 /// How well an init fits a request of `supervisorctl`. The lowest rank is best, and an earlier field counts more.
@@ -149,7 +150,7 @@ pub(super) fn find(file: Option<&Path>, address: Option<&Address>, is_exact: boo
         // Another user may have written any pid into the directory, so only the lock proves that the process is an
         // init.
         let document = Document::open(&target).ok().filter(|document| document.is_locked() || is_own)?;
-        (as_user(owner, || document.refresh()).is_ok() && directory_of(&target)? == directory)
+        (as_user(owner, || document.refresh()).is_ok() && locate_private(&directory_of(&target)?, owner) == directory)
             .then_some((target, directory))
     })
 }
@@ -293,7 +294,7 @@ pub(crate) fn renew(target: &Target, stores: bool) -> Result<Option<String>, Err
         let text = "unable to translate the files of initctl run from outside; run this command in the container";
         return Err(Error::new(FAILURE, text.to_owned()));
     }
-    await_repair_for(target);
+    let directory = await_repair_for(target).unwrap_or(directory);
     become_owner(&directory)?;
     let mut record = Record::read_when_whole(&directory)?;
     let _lock = lock(&directory)?;

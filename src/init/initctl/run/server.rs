@@ -25,7 +25,7 @@ use super::journal::Journal;
 use super::launch::report_ready;
 use super::listeners::{self, Pools};
 use super::methods::{self, Parameters};
-use super::private_directory::{self, DamageWatch, PID, SOCKET};
+use super::private_directory::{self, DamageWatch, LOCK, PID, SOCKET};
 use super::process_infos::ProcessInfos;
 use super::record::{ENVIRONMENT_REQUEST, Record};
 use super::session::Session;
@@ -71,7 +71,7 @@ struct Server {
 /// The server's own files in the private directory.
 struct PrivateFiles {
     socket: UnixListener,
-    _lock: File,
+    lock: File,
 }
 
 struct Connection {
@@ -178,15 +178,19 @@ fn unable_to_follow(cause: io::Error) -> Error {
 impl PrivateFiles {
     fn create(directory: &Path) -> io::Result<PrivateFiles> {
         let lock = private_directory::hold(directory)?;
-        Ok(PrivateFiles { socket: UnixListener::bind(directory.join(SOCKET))?, _lock: lock })
+        Ok(PrivateFiles { socket: UnixListener::bind(directory.join(SOCKET))?, lock })
     }
 
     /// Creates these files again if they were removed, and also the file with the pid of the init.
     fn restore(&mut self, directory: &Path) -> io::Result<()> {
+        if !sys::file::is_same_file(&self.lock, &directory.join(LOCK)) {
+            // A directory that was given back to us still has the socket that we have closed.
+            drop(fs::remove_file(directory.join(SOCKET)));
+        }
         if !directory.join(SOCKET).exists() {
             self.socket = UnixListener::bind(directory.join(SOCKET))?;
         }
-        self._lock = private_directory::hold(directory)?;
+        self.lock = private_directory::hold(directory)?;
         if private_directory::pid(directory).is_none() {
             fs::write(directory.join(PID), format!("{}\n", process::parent()))?;
         }

@@ -4,10 +4,11 @@ use std::collections::VecDeque;
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom};
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{iter, thread};
 
+use super::private_directory;
 use crate::readers::log_reader::{LogReader, files};
 use crate::readers::untrusted_files::open_regular;
 use crate::target::Target;
@@ -44,7 +45,7 @@ impl Log<'_> {
 
     pub fn size(&self) -> io::Result<u64> {
         match *self {
-            Log::File(path) => Ok(fs::metadata(path)?.len()),
+            Log::File(path) => Ok(fs::metadata(locate(path))?.len()),
             Log::Unit(target, unit) => {
                 let mut reader = open_unit(target, unit)?;
                 lines(&mut reader).map(|line| Ok(line?.len() as u64)).sum()
@@ -79,9 +80,17 @@ impl Log<'_> {
     }
 }
 
+/// The present path of a log. An automatic one moves with the private directory.
+fn locate(path: &str) -> PathBuf {
+    match private_directory::split(Path::new(path)) {
+        Some((directory, name)) => private_directory::locate(directory).join(name),
+        None => PathBuf::from(path),
+    }
+}
+
 /// Opens the file at `path`, at most `bytes` before its end.
 fn open_end(path: &str, bytes: u64) -> io::Result<File> {
-    let mut file = open_regular(Path::new(path), 0)?.ok_or(io::ErrorKind::NotFound)?;
+    let mut file = open_regular(&locate(path), 0)?.ok_or(io::ErrorKind::NotFound)?;
     file.seek(SeekFrom::Start(file.metadata()?.len().saturating_sub(bytes)))?;
     Ok(file)
 }
@@ -126,7 +135,7 @@ fn follow_file(path: &str, show: &dyn Fn(&[u8]) -> bool) -> io::Result<()> {
     loop {
         let inode = file.metadata()?.ino();
         let position = file.stream_position()?;
-        let is_rotated = fs::metadata(path).is_ok_and(|now| now.ino() != inode || now.len() < position);
+        let is_rotated = fs::metadata(locate(path)).is_ok_and(|now| now.ino() != inode || now.len() < position);
         let mut text = Vec::new();
         (&file).take(FOLLOW_BYTES).read_to_end(&mut text)?;
         if !show(&text) {

@@ -9,7 +9,7 @@ use super::process_table::Process;
 use crate::event_loop::Node;
 use crate::logs::logger;
 use crate::reexec::saved_state::Socket;
-use sys::file::kernel_files;
+use sys::file::{kernel_files, own_directory};
 use sys::process;
 use sys::socket::notify_socket::NotifySocket;
 use sys::socket::received_fds::PeekedMessage;
@@ -120,6 +120,10 @@ impl NotifySockets {
         let Some(name) = unit_socket.path.file_name() else { return false };
         let path = directory.map_or_else(|| unit_socket.path.clone(), |directory| directory.join(name));
         if unit_socket.path == path && path.exists() {
+            return false;
+        }
+        // PID 1 has left a directory that was given to another user. A running service still sends to that socket.
+        if own_directory::is_foreign(&unit_socket.path) {
             return false;
         }
         let Ok((socket, path)) = bind(Some(path)) else { return false };

@@ -7,7 +7,8 @@
 //! the same way. If `/run` is read-only or forbidden, that directory is in `/dev/shm` or `/tmp`.
 //!
 //! Files that are removed there are created again. After a `chown -R` or `chmod -R`, PID 1 restores the owner and the
-//! mode of the directory ("takes it back"), and replaces all its files except the sockets.
+//! mode of the directory ("takes it back"), and replaces all its files except the sockets. If the kernel refuses that,
+//! PID 1 takes another directory, as at its start.
 
 use std::fs::{self, File, Permissions, TryLockError};
 use std::io::{self, ErrorKind};
@@ -26,7 +27,7 @@ use crate::table::table_files::PUBLISHED_DIRECTORY;
 use base::Time;
 use sys::file::lock::{self, Holder};
 use sys::file::own_directory::{self, OwnDirectory};
-use sys::file::{dnotify, safe_directory};
+use sys::file::{dnotify, is_same_file, safe_directory};
 use sys::{Errno, descriptor, process};
 use units::control::status::{
     AGENT_LOCK_FILE, FALLBACK_RUNTIME_DIR_PREFIXES, LOCK_FILE, NOTIFY_DIR, RUNTIME_DIR, USER_RUNTIME_DIR_PREFIX,
@@ -238,6 +239,13 @@ impl LockedDirectory {
         is_changed
     }
 
+    /// Whether the kernel refuses to give the directory back: PID 1 is not root, or lacks a capability.
+    fn is_lost(&self) -> bool {
+        let taken = OwnDirectory::take_back(&self.directory, DIRECTORY_MODE)
+            .and_then(|directory| OwnDirectory::take_back(&directory.join(NOTIFY_DIR), NOTIFY_MODE));
+        taken.is_err_and(|error| error.kind() == ErrorKind::PermissionDenied)
+    }
+
     /// The path of the directory for log messages.
     fn name(&self) -> String {
         safe_directory::display_path(&self.directory).display().to_string()
@@ -269,14 +277,19 @@ impl Node {
         }
 
         self.runtime.check_at = None;
-        if self.runtime.held.as_ref().is_some_and(LockedDirectory::take_back) {
+        let was_changed = self.runtime.held.as_ref().is_some_and(LockedDirectory::take_back);
+        if was_changed {
             self.status_writer.write_again(now);
         }
 
         let mut former = None;
-        if !self.runtime.held.as_ref().is_some_and(LockedDirectory::is_ours) {
+        let is_lost = was_changed && self.runtime.held.as_ref().is_some_and(LockedDirectory::is_lost);
+        if is_lost || !self.runtime.held.as_ref().is_some_and(LockedDirectory::is_ours) {
             match claim(self.runtime.number(), self.runtime.directory()) {
                 Ok(held) => {
+                    if is_lost {
+                        log::info!("unable to take the runtime directory back; the status is in {}", held.name());
+                    }
                     self.status_writer.write_to(&held.directory);
                     self.status_writer.write_again(now);
                     former = self.runtime.held.replace(held);
@@ -351,8 +364,7 @@ fn is_of_running_instance(entry: &fs::DirEntry) -> bool {
 /// The directory of the first PID 1 of our user.
 fn base() -> PathBuf {
     let first = PathBuf::from(RUNTIME_DIR);
-    let has_other_owner = fs::symlink_metadata(&first).is_ok_and(|found| found.uid() != process::own_user());
-    if has_other_owner { own_base() } else { first }
+    if own_directory::is_foreign(&first) { own_base() } else { first }
 }
 
 /// The directory of the first PID 1 of our user, if another user owns [`RUNTIME_DIR`].
@@ -362,7 +374,8 @@ fn own_base() -> PathBuf {
 
 /// The directories of the first PID 1 of our user, if it may not write to `/run`.
 fn fallback_bases() -> [PathBuf; 2] {
-    FALLBACK_RUNTIME_DIR_PREFIXES.map(|prefix| PathBuf::from(format!("{prefix}{}", process::own_user())))
+    FALLBACK_RUNTIME_DIR_PREFIXES
+        .map(|prefix| own_directory::first_usable(format!("{prefix}{}", process::own_user()).as_ref()))
 }
 
 /// The running PID 1s with a unit table that hold a first (unnumbered) runtime directory, of root or of our user.
@@ -502,15 +515,6 @@ fn watch(directory: &Path) -> Option<File> {
     let notify =
         File::open(directory.join(NOTIFY_DIR)).map(|notify| File::from(descriptor::move_high(notify.into()))).ok()?;
     dnotify::watch_damage(&notify).ok().map(|()| notify)
-}
-
-/// Whether `path` leads to the open `file`.
-fn is_same_file(file: &File, path: &Path) -> bool {
-    let id = |metadata: fs::Metadata| (metadata.dev(), metadata.ino());
-    match (file.metadata(), fs::symlink_metadata(path)) {
-        (Ok(open), Ok(at_path)) => id(open) == id(at_path),
-        _ => false,
-    }
 }
 
 /// Removes the files of an earlier run from `directory`, which belongs to us. If another running PID 1 has its

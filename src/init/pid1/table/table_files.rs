@@ -9,8 +9,9 @@ use crate::logs::logger;
 use base::drop_in::{self, DropIn};
 use base::text;
 use sys::file::file_error::dangling;
-use sys::file::own_directory::OwnDirectory;
+use sys::file::own_directory::{OwnDirectory, locate_private};
 use sys::file::safe_directory;
+use sys::process;
 use units::control::status::{PRIVATE_DIR_PARENTS, is_private_directory};
 use units::unit::Table;
 use units::unit::parser::{self, MAX_TABLE_BYTES, TOO_LARGE_MESSAGE};
@@ -121,15 +122,15 @@ fn read_at_most(path: &Path, count: usize) -> io::Result<Vec<u8>> {
 /// now.
 fn open(path: &Path) -> io::Result<fs::File> {
     match (private_directory_of(path), path.file_name()) {
-        (Some(directory), Some(name)) => OwnDirectory::open(directory)?.open_file(name),
+        (Some(directory), Some(name)) => OwnDirectory::open(&directory)?.open_file(name),
         _ => fs::File::open(path),
     }
 }
 
-/// The directory of `table`, if it has the name and the place of one that `initctl run` creates.
-pub fn private_directory_of(table: &Path) -> Option<&Path> {
+/// The present directory of `table`, if it has the name and the place of one that `initctl run` creates.
+pub fn private_directory_of(table: &Path) -> Option<PathBuf> {
     let directory = table.parent().filter(|directory| is_private_directory(directory))?;
-    PRIVATE_DIR_PARENTS.contains(&directory.parent()?.to_str()?).then_some(directory)
+    PRIVATE_DIR_PARENTS.contains(&directory.parent()?.to_str()?).then(|| locate_private(directory, process::own_user()))
 }
 
 /// Whether [`DROP_IN_DIRECTORY`] has a file of the table.

@@ -16,6 +16,10 @@ use nix::sys::stat::Mode;
 use super::safe_directory::{PROC_SELF_FD, descriptor_path};
 use crate::errno::retry;
 use crate::process;
+use units::control::status::PRIVATE_DIR_PARENTS;
+
+/// Only its owner can enter the private directory of `initctl run`, because the table may have secrets.
+pub const PRIVATE_MODE: u32 = 0o700;
 
 /// An open directory of our user. It dereferences to `/proc/self/fd/N`, a path that other processes cannot use. Without
 /// `/proc` it dereferences to its ordinary path.
@@ -107,6 +111,45 @@ impl Deref for OwnDirectory {
 /// Whether `path` belongs to our user, and has exactly this mode.
 pub fn is_intact(path: &Path, mode: u32) -> bool {
     fs::metadata(path).is_ok_and(|metadata| is_own_with_mode(&metadata, mode))
+}
+
+/// Whether `path` exists, and belongs to another user.
+pub fn is_foreign(path: &Path) -> bool {
+    fs::symlink_metadata(path).is_ok_and(|metadata| metadata.uid() != process::own_user())
+}
+
+/// The first of `PATH`, `PATH.2`, `PATH.3` and so on that no other user has. An entrypoint may have given away the
+/// directory of a killed PID 1, which only root can remove then.
+pub fn first_usable(path: &Path) -> PathBuf {
+    const MAX_NAMES: u32 = 100_000;
+
+    let mut name = path.to_owned();
+    for number in 2..=MAX_NAMES {
+        if !is_foreign(&name) {
+            break;
+        }
+        name = format!("{}.{number}", path.display()).into();
+    }
+    name
+}
+
+/// Whether `path` is a directory of `user`, with [`PRIVATE_MODE`].
+pub fn is_private(path: &Path, user: u32) -> bool {
+    let is_right = |known: Metadata| known.is_dir() && known.uid() == user && known.mode() & 0o777 == PRIVATE_MODE;
+    fs::symlink_metadata(path).is_ok_and(is_right)
+}
+
+/// The paths that the private `directory` can have: its own, and then its name in each other parent. It moves on if it
+/// was given to another user, and the kernel does not let us replace it.
+pub fn private_paths(directory: &Path) -> impl Iterator<Item = PathBuf> {
+    let name = directory.file_name().unwrap_or_default();
+    let all = PRIVATE_DIR_PARENTS.into_iter().map(move |parent| Path::new(parent).join(name));
+    std::iter::once(directory.to_owned()).chain(all.filter(move |path| path != directory))
+}
+
+/// The present path of the private `directory` of `user`; `directory` itself while it awaits its repair.
+pub fn locate_private(directory: &Path, user: u32) -> PathBuf {
+    private_paths(directory).find(|path| is_private(path, user)).unwrap_or_else(|| directory.to_owned())
 }
 
 fn is_own_with_mode(metadata: &Metadata, mode: u32) -> bool {
