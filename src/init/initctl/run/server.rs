@@ -28,7 +28,7 @@ use super::methods::{self, Parameters};
 use super::private_directory::{self, DamageWatch, LOCK, PID, SOCKET};
 use super::process_infos::ProcessInfos;
 use super::record::{ENVIRONMENT_REQUEST, Record};
-use super::session::Session;
+use super::session::{STDERR_LOG, STDOUT_LOG, Session};
 use super::translation::own_context;
 use crate::exit_code::{Error, FAILURE, OK, UNAVAILABLE};
 use crate::readers::status_document::{Document, age};
@@ -439,9 +439,9 @@ impl Server {
         let log = match path.split('/').collect::<Vec<_>>()[..] {
             ["", "mainlogtail"] => session.main_log()?,
             ["", "logtail", name] | ["", "logtail", name, "stdout"] => {
-                session.log(methods::one(&session, name).ok()?, 0)?
+                session.log(methods::one(&session, name).ok()?, STDOUT_LOG)?
             }
-            ["", "logtail", name, "stderr"] => session.log(methods::one(&session, name).ok()?, 1)?,
+            ["", "logtail", name, "stderr"] => session.log(methods::one(&session, name).ok()?, STDERR_LOG)?,
             _ => return None,
         };
 
