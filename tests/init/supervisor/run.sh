@@ -924,10 +924,16 @@ lost_and_given_back() {
     echo kept >"/proc/$(supervisorctl pid a)/fd/1"
     await_line a.log kept
 
-    chown -R nobody /tmp
     printf '[program:b]\ncommand=cat\nstartsecs=0\n' >>s.conf
     supervisorctl update
     await_state b RUNNING
+
+    # The first directory, whose table lacks b, must stay unused.
+    chown -R nobody /tmp
+    supervisorctl restart b
+    printf '[program:c]\ncommand=cat\nstartsecs=0\n' >>s.conf
+    supervisorctl update
+    await_state c RUNNING
 }
 
 given_away_after_kills() {

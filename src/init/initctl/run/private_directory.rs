@@ -236,9 +236,8 @@ impl DamageWatch {
         let directory = restore(&self.directory)?;
         let handle = File::open(&*directory)?;
         self.watched = if dnotify::watch_damage(&handle).is_ok() { Some(handle) } else { None };
-        // gVisor has no dnotify. And the watch does not report a change that came just before it, or that the
-        // first path of a moved directory is ours again.
-        let is_watched = self.watched.is_some() && is_private(&self.directory, geteuid().as_raw());
+        // gVisor has no dnotify. And the watch does not report a change that came just before it.
+        let is_watched = self.watched.is_some() && is_private(&locate(&self.directory), geteuid().as_raw());
         self.due = (!is_watched).then(|| Instant::now() + RETRY_DELAY);
         Ok(directory)
     }

@@ -139,17 +139,20 @@ pub fn is_private(path: &Path, user: u32) -> bool {
     fs::symlink_metadata(path).is_ok_and(is_right)
 }
 
-/// The paths that the private `directory` can have: its own, and then its name in each other parent. It moves on if it
+/// The paths that the private `directory` can have: its own, and then its name in each later parent. It moves on if it
 /// was given to another user, and the kernel does not let us replace it.
 pub fn private_paths(directory: &Path) -> impl Iterator<Item = PathBuf> {
     let name = directory.file_name().unwrap_or_default();
-    let all = PRIVATE_DIR_PARENTS.into_iter().map(move |parent| Path::new(parent).join(name));
-    std::iter::once(directory.to_owned()).chain(all.filter(move |path| path != directory))
+    let own_parent = PRIVATE_DIR_PARENTS.iter().position(|parent| directory.parent() == Some(Path::new(parent)));
+    let later_parents = PRIVATE_DIR_PARENTS.into_iter().skip(own_parent.map_or(0, |at| at.saturating_add(1)));
+    std::iter::once(directory.to_owned()).chain(later_parents.map(move |parent| Path::new(parent).join(name)))
 }
 
 /// The present path of the private `directory` of `user`; `directory` itself while it awaits its repair.
+///
+/// The last path counts. An earlier one that was given back has an old table, which its other owner may have edited.
 pub fn locate_private(directory: &Path, user: u32) -> PathBuf {
-    private_paths(directory).find(|path| is_private(path, user)).unwrap_or_else(|| directory.to_owned())
+    private_paths(directory).filter(|path| is_private(path, user)).last().unwrap_or_else(|| directory.to_owned())
 }
 
 fn is_own_with_mode(metadata: &Metadata, mode: u32) -> bool {
