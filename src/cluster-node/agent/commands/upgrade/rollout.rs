@@ -93,7 +93,7 @@ pub(super) fn command(
 fn confirm(warning: &str) -> Result<(), Failure> {
     log::warn!("{warning}");
     match node::confirm("Install it all the same?") {
-        Some(false) => Err(failed("no machine has soaked the release (nothing was changed)")),
+        Some(false) => Err(failed("you have declined (nothing was changed)")),
         Some(true) | None => Ok(()),
     }
 }
