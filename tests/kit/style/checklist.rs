@@ -8,7 +8,7 @@ fn named(text: &str) -> impl Iterator<Item = (&str, &str)> {
     text.split('`').skip(1).step_by(2).filter_map(|quoted| quoted.split_once("::"))
 }
 
-/// Whether `file` has the test: a function in Rust, a `check` in a script.
+/// Whether `file` has the test: a function in Rust, a `check` or `step` in a script.
 /// `file` is a path that begins with a suite or a crate, with or without its extension.
 fn has_test(texts: &[(String, String)], file: &str, test: &str) -> bool {
     let mut paths = vec![file.to_owned()];
@@ -20,7 +20,7 @@ fn has_test(texts: &[(String, String)], file: &str, test: &str) -> bool {
     let is_check = |line: &str| {
         let words: Vec<_> = line.split_whitespace().map(|word| word.trim_matches('"')).collect();
         !line.trim_start().starts_with('#')
-            && words.windows(2).any(|pair| pair[0].starts_with("check") && pair[1] == test)
+            && words.windows(2).any(|pair| (pair[0].starts_with("check") || pair[0] == "step") && pair[1] == test)
     };
     let is_script = file.contains('.');
     let defines = |text: &str| {

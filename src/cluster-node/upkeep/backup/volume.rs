@@ -8,7 +8,7 @@ use super::line::{self, Doubt, Line, Moment};
 pub fn claim(path: &str) -> Option<String> {
     let directory = path.rsplit('/').next()?;
     let parts: Vec<&str> = directory.strip_prefix("pvc-")?.split('_').collect();
-    let [_uid, namespace, claim] = parts[..] else { return None };
+    let [_uid, namespace, claim] = parts.as_slice() else { return None };
     Some(format!("{namespace}/{claim}"))
 }
 
