@@ -8,9 +8,9 @@ use clusteros_init::cluster::alerts::url_owners::{Owner, UrlOwners};
 use clusteros_init::cluster::alerts::view::Settings;
 use clusteros_init::cluster::membership::{Generator, Membership, Secret, Setup, Stored};
 use clusteros_init::cluster::reconciler::Now;
-use clusteros_init::config::NodeYaml;
+use clusteros_init::config::{Advertise, NodeYaml};
 use clusteros_init::gossip::serf::SnapshotState;
-use node::state::{expelled, seeds, stored};
+use node::state::{config_file, expelled, seeds, stored};
 use serde_json::{Value, json};
 
 use super::{Release, assert_keeps, read_whole};
@@ -35,7 +35,11 @@ fn a_node_keeps_its_identity_address_and_key() {
         // The fields `generation` and `run` change with each boot.
         let mut stored = release.json("address.json");
         let address: Value = serde_json::from_str(&node.text(ADDRESS)).expect("JSON");
-        assert!(address["generation"].as_u64() >= stored["generation"].as_u64());
+        let generation = stored["generation"].as_u64().expect("a generation");
+        assert!(address["generation"].as_u64() >= Some(generation), "{release:?}");
+        assert_eq!(address["address"], stored["address"], "{release:?}");
+        assert_eq!(address["settled"], true, "{release:?}");
+
         stored.as_object_mut().expect("fields").retain(|name, _| name != "generation" && name != "run");
         assert_keeps(&address, &stored);
     }
@@ -216,5 +220,18 @@ fn the_url_of_alerts_still_belongs_to_its_cluster() {
         assert_keeps(&owners, &release.json("alert-urls.json"));
         assert!(!owners.is_foreign(&url, &own), "{release:?}");
         assert!(owners.is_foreign(&url, &other), "{release:?}");
+    }
+}
+
+#[test]
+fn an_advertised_name_keeps_its_address() {
+    for release in Release::since("0.3.0") {
+        let text = release.text(YAML).replace("198.51.100.6", "node1.example.org");
+
+        let loaded = config_file::effective(&release.paths_in("from-source"), NodeYaml::parse(text.as_bytes()));
+
+        let Ok((file, _)) = loaded else { panic!("{release:?}: no configuration") };
+        let Some(Advertise::Name { address, .. }) = file.config.discovery.advertise else { panic!("{release:?}") };
+        assert_eq!(address, Some([198, 51, 100, 6].into()), "{release:?}");
     }
 }

@@ -111,3 +111,14 @@ fn a_power_cut_is_reported() {
         assert_eq!(Vec::from_iter(findings.iter().map(|finding| &finding.kind)), [&Kind::Crash], "{release:?}");
     }
 }
+
+#[test]
+fn a_renewal_of_the_certificates_keeps_its_attempts() {
+    for release in Release::since("0.3.0") {
+        let attempt = read_whole(&stored::K3S_RENEWAL, &release.paths_in("from-source"));
+
+        assert_eq!(attempt.at, UnixTime::from_secs(1_798_943_309));
+        assert_eq!(attempt.expiry, UnixTime::from_secs(1_801_535_309));
+        assert_eq!(attempt.count, 2);
+    }
+}

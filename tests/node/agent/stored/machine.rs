@@ -7,7 +7,9 @@ use clusteros_init::agent::machine::{shared_config, soak_state, upgrade_state};
 use clusteros_init::agent::paths::Paths;
 use clusteros_init::config::NodeYaml;
 use clusteros_init::config::install::Permission;
+use clusteros_init::upkeep::checks::Check;
 use clusteros_init::upkeep::disk_takeover;
+use clusteros_init::upkeep::settings::checked_trial::{CheckedTrial, Subject, Unproven};
 use clusteros_init::upkeep::settings::shared_config::history::History;
 use clusteros_init::upkeep::settings::shared_config::link::{Link, NAMESPACE};
 use clusteros_init::upkeep::settings::stick;
@@ -228,5 +230,78 @@ fn a_failing_disk_is_reported() {
 
         let [finding] = &findings[..] else { panic!("{release:?}: {findings:?}") };
         assert!(finding.to_string().contains("/dev/sdb (WD 7) fails its SMART check"), "{finding}");
+    }
+}
+
+#[test]
+fn a_rollout_is_remembered() {
+    for release in Release::since("0.3.0") {
+        let runs = read_whole(&stored::ROLLOUTS, &release.paths_in("from-source"));
+
+        assert_eq!(runs, ["node2 5f0c1e7a9b3d2468"]);
+    }
+}
+
+#[test]
+fn a_node_yaml_on_trial_keeps_its_checks_and_its_predecessor() {
+    for release in Release::since("0.3.0") {
+        let stored = json_at(&release.path("from-source/var/lib/cluster-os/config-unproven.json"));
+
+        let unproven: Unproven = serde_json::from_value(stored.clone()).expect("a record");
+        let trial: CheckedTrial = serde_json::from_value(stored["probation"].clone()).expect("a trial");
+
+        assert_keeps(&unproven, &stored);
+        assert_eq!(trial.checks, [Check::Address, Check::Unit("gossipd".into()), Check::Peer].into());
+        let Subject::Own(Some(former)) = trial.subject else { panic!("{release:?}: no former node.yaml") };
+        assert_eq!(former, b"discovery: {node_name: node1}\n");
+    }
+}
+
+#[cfg(feature = "machine")]
+#[test]
+fn an_applied_volume_cidata_does_not_undo_an_edit() {
+    use appliance::nocloud::{self, Applied, Files, Seed};
+
+    let name_after = |applied: &Applied| {
+        let mut seed = Seed::read(Files { meta_data: b"local-hostname: node1\n", ..Files::default() });
+        let merged = nocloud::merge(b"discovery:\n  node_name: edited\n", applied, &mut seed).expect("a node.yaml");
+        NodeYaml::parse(&merged).config.discovery.node_name.expect("a name")
+    };
+    assert_eq!(name_after(&Applied::default()), "node1");
+
+    for release in Release::since("0.3.0") {
+        let stored = json_at(&release.path("from-source/config/cidata.json"));
+
+        let applied: Applied = serde_json::from_value(stored.clone()).expect("a record");
+
+        assert_keeps(&applied, &stored);
+        assert_eq!(name_after(&applied), "edited", "{release:?}");
+    }
+}
+
+#[cfg(feature = "machine")]
+#[test]
+fn a_rebooted_stick_names_its_disk_and_its_machine() {
+    use appliance::facts::Marker;
+    use appliance::layout::Guid;
+
+    let disk = Guid::parse("5deee920-fda2-45ac-8215-527fc051e756").expect("a GUID");
+
+    for release in Release::since("0.3.0") {
+        let read = |stick: &str, marker: Marker| release.text(&format!("from-source/{stick}/{}", marker.file_name()));
+
+        assert_eq!(Guid::parse(&read("stick", Marker::Installed)), Some(disk));
+        assert_eq!(Guid::parse(&read("failed-stick", Marker::Failed)), Some(disk));
+        assert_eq!(read("stick", Marker::Machine), "52:54:00:12:34:56\n52:54:00:12:34:57\n");
+    }
+}
+
+#[cfg(feature = "machine")]
+#[test]
+fn the_marker_of_an_install_before_a_reset_keeps_its_name() {
+    for release in Release::since("0.3.0") {
+        let marker = release.path("from-source/config").join(appliance::reset::WAS_INSTALLED);
+
+        assert!(marker.exists(), "{release:?}");
     }
 }
