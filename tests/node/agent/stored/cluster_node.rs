@@ -228,7 +228,7 @@ fn an_advertised_name_keeps_its_address() {
     for release in Release::since("0.3.0") {
         let text = release.text(YAML).replace("198.51.100.6", "node1.example.org");
 
-        let loaded = config_file::effective(&release.paths_in("from-source"), NodeYaml::parse(text.as_bytes()));
+        let loaded = config_file::effective(&release.paths_in("advertised"), NodeYaml::parse(text.as_bytes()));
 
         let Ok((file, _)) = loaded else { panic!("{release:?}: no configuration") };
         let Some(Advertise::Name { address, .. }) = file.config.discovery.advertise else { panic!("{release:?}") };
