@@ -305,3 +305,15 @@ fn the_marker_of_an_install_before_a_reset_keeps_its_name() {
         assert!(marker.exists(), "{release:?}");
     }
 }
+
+/// These markers tell the next boot of a step that has begun. That boot may run a later image.
+#[cfg(feature = "machine")]
+#[test]
+fn the_markers_of_an_unfinished_install_or_reset_keep_their_names() {
+    use appliance::facts::Marker;
+
+    assert_eq!(Marker::Preparing.file_name(), "install-on.new");
+    assert_eq!(Marker::ResetDraft.file_name(), "reset.new");
+    assert_eq!(Marker::Reset.file_name(), "reset");
+    assert_eq!(Marker::Wiping.file_name(), "reset-wiping");
+}
