@@ -6,6 +6,11 @@
 # shellcheck disable=SC2034
 isolated=(unshare --fork --kill-child --pid --mount --net --mount-proc)
 
+# A command prefix that runs its command in new network and mount namespaces. The pid namespace stays the caller's, so
+# what the command starts does not end with it.
+# shellcheck disable=SC2034
+own_network=(unshare --net --mount)
+
 # `add_network NAME` creates a namespace for `ip netns`, with its loopback interface up.
 add_network() { ip netns add "$1" && ip -n "$1" link set lo up; }
 
