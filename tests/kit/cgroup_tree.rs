@@ -113,12 +113,14 @@ impl Tree {
 
     /// Starts a node in this cgroup, with its own cgroup namespace and mount. The shell commands in `before`
     /// run before the node's init.
+    #[track_caller]
     pub fn node(&self, name: &str, table: &str, before: &str) -> Node {
         self.start(name, table, "--cgroup", &format!("{MOUNTED}{before}"))
     }
 
     /// Starts a node in this cgroup with these new namespaces. Nothing is mounted at /sys/fs/cgroup when the shell
     /// commands in `before` start.
+    #[track_caller]
     pub fn start(&self, name: &str, table: &str, namespaces: &str, before: &str) -> Node {
         Plan::new(name).table(table).started_as(&self.entry(namespaces, before, "{}")).start()
     }
@@ -181,12 +183,14 @@ fn remove(directory: &Path) {
 }
 
 /// Queues a request for the unit with this index.
+#[track_caller]
 pub fn ask(node: &Node, unit: u16, wish: Operation) {
     let sent = queue(node.pid, SIGNAL, number(Request { unit: UnitId(unit), wish }, 1));
     assert!(sent.is_ok(), "{wish:?} to unit {unit}: {sent:?}");
 }
 
 /// Waits until `unit` is up with another main process than `before`, and returns its pid.
+#[track_caller]
 pub fn wait_restarted(node: &Node, unit: &str, before: i32) -> i32 {
     let mut pid = None;
     wait_until(&format!("{unit} is up anew"), SOON, || {

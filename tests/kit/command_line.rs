@@ -40,6 +40,7 @@ pub fn meanings<T: Debug>(table: &str, parse: impl Fn(&str) -> Result<T, String>
 }
 
 /// Checks that clap accepts the definition of `program`, and that each of its help pages fits a terminal.
+#[track_caller]
 pub fn check(program: &Command) {
     let all = built(program.clone());
     for command in all.get_subcommands().chain([&all]) {

@@ -467,13 +467,20 @@ impl World {
     }
 
     /// Simulates until `holds` returns true, and returns the time that took. Fails after `limit`.
+    #[track_caller]
     pub fn until(&mut self, what: &str, limit: Duration, holds: impl Fn(&World) -> bool) -> Duration {
         let begin = self.now;
         let end = self.now + limit;
         while !holds(self) {
-            assert!(self.step(end), "not within {limit:?}: {what}");
+            assert!(self.step(end), "not within {limit:?}: {what}\n{}", self.last_log_lines());
         }
         self.now.since(begin)
+    }
+
+    /// The last line that each host has logged.
+    fn last_log_lines(&self) -> String {
+        let last_line = |(at, host): (usize, &Host)| Some(format!("--- last logged by n{at}: {}\n", host.log.last()?));
+        self.hosts.iter().enumerate().filter_map(last_line).collect()
     }
 
     /// Processes the next event before `end`. Returns false if there is none.

@@ -4,6 +4,7 @@ use std::fmt::Display;
 use std::io::Write;
 
 /// Prints `skipped: NAME: REASON`, which tests/run.sh counts. With `NEED=all` the test fails instead.
+#[track_caller]
 pub fn skip(name: &str, reason: impl Display) {
     // The test harness may have printed an unterminated line.
     let line = format!("\nskipped: {name}: {reason}\n");

@@ -55,6 +55,7 @@ pub fn count(programs: &Path, reaper: &'static str) -> Result<Figures, String> {
 }
 
 /// Waits until the result of `read` has not changed for [`QUIET_POLLS`] polls, and returns it.
+#[track_caller]
 fn wait_until_constant<T: Default + PartialEq>(what: &str, timeout: Duration, read: impl Fn() -> T) -> T {
     let mut last = T::default();
     let mut unchanged_polls = 0;
@@ -92,6 +93,7 @@ const SLOW_TO_STOP: &str = "exec 3<>@/still; trap 'sleep 0.1; exit' TERM; read w
 
 impl<'a> Traced<'a> {
     /// Starts the node, and attaches the tracer before the program starts.
+    #[track_caller]
     fn start(programs: &'a Path, reaper: &'static str, units: usize) -> Traced<'a> {
         let storm = ORPHAN_MAKER.replace("BURST", &BURST_ORPHANS.to_string());
         let mut table = format!(
@@ -119,12 +121,14 @@ impl<'a> Traced<'a> {
     }
 
     /// Waits until PID 1 makes no more calls, and returns the calls so far.
+    #[track_caller]
     fn wait_until_quiet(&self) -> Calls {
         wait_until_constant("it is quiet", EVENTUALLY, || self.tracer.calls())
     }
 
     /// The number of calls since `before`, divided by the number of events. Also prints the calls by name. Calls of
     /// mmap and munmap are not included: they are added to `heap_calls`.
+    #[track_caller]
     fn calls_per_event(&self, what: &'static str, before: &Calls, events: usize) -> (&'static str, f64) {
         let per_event = |count: u64| (count as f64 / events as f64 * 1000.0).round() / 1000.0;
         let new_calls = |(call, count): (i64, u64)| (call, count - before.get(&call).copied().unwrap_or(0));
@@ -141,6 +145,7 @@ impl<'a> Traced<'a> {
     }
 
     /// The average number of calls for `act`, over several repetitions one after the other.
+    #[track_caller]
     fn average_calls(&self, what: &'static str, act: impl Fn(&str)) -> (&'static str, f64) {
         let before = self.wait_until_quiet();
         for time in 0..REPETITIONS {
@@ -224,6 +229,7 @@ impl<'a> Traced<'a> {
     }
 
     /// Sends a request to the unit that leaves orphans, and waits until it is done.
+    #[track_caller]
     fn make_orphans(&self, request: &str) {
         let reply_count = || self.node.read("said").lines().count();
         let before = reply_count();
@@ -232,6 +238,7 @@ impl<'a> Traced<'a> {
     }
 
     /// Counts the system calls per orphan when many exit at once. PID 1 is stopped until all of them have exited.
+    #[track_caller]
     fn burst(&self) -> (&'static str, f64) {
         let before = children(self.node.pid).len();
         self.make_orphans("many");
@@ -248,6 +255,7 @@ impl<'a> Traced<'a> {
     }
 
     /// Runs `initctl`, and waits for the result.
+    #[track_caller]
     fn initctl(&self, verb: &str, unit: &str) {
         let mut command = Command::new(self.programs.join("initctl"));
         command.args([verb, "--pid", &self.node.pid.to_string(), unit]).stdout(Stdio::null());
@@ -260,6 +268,7 @@ impl<'a> Traced<'a> {
     }
 
     /// Kills the main process of a unit, and waits for the next one.
+    #[track_caller]
     fn restart(&self, unit: &str) {
         let old = self.node.unit_pid(unit).expect("it runs");
         kill(old, libc::SIGKILL);

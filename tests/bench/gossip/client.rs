@@ -40,6 +40,7 @@ impl Client {
     }
 
     /// Waits until the join is done.
+    #[track_caller]
     pub fn wait_for_join(&mut self) {
         let parts = self.receive(2).expect("it answers");
         assert_eq!(Value::of(&parts[0]).get("Error").text(), "", "the join");

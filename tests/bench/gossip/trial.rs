@@ -133,6 +133,7 @@ fn start(program: &Program, node: usize, directory: &Path) -> Agent {
 }
 
 /// Polls all clients until `condition` is true for each. Returns the time from `began` until then.
+#[track_caller]
 fn poll_all(
     clients: &mut [Client],
     began: Instant,

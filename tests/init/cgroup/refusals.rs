@@ -20,6 +20,7 @@ fn cgroup_messages(node: &Node) -> Vec<String> {
 }
 
 /// Checks that no process was moved and no cgroup was created.
+#[track_caller]
 fn assert_untouched(tree: &Tree, node: &Node) {
     assert!(tree.procs(".").contains(&node.pid), "{}", node.read("out"));
     assert!(!tree.has("init.scope"), "{}", node.read("out"));

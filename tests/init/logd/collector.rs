@@ -83,6 +83,7 @@ fn a_partial_line_of_a_bare_unit_does_not_time_out() {
 /// Writes 1,500 lines of 1000 bytes, which overflow logd's queue. Reads logd's output at 500 bytes a second, until the
 /// writer has finished or `limit` has passed, and then reads the rest at full speed. At the slow rate, logd's writes to
 /// the pipe do not return. Returns the number of lines that were shown, and the longest pause of the reader.
+#[track_caller]
 fn burst_to_a_slow_reader(test: &str, options: &[&str], limit: Duration) -> (usize, Duration) {
     let directory = LogDirectory::new(test);
     let (reader, mut writer) = pipe().expect("a pipe");
@@ -152,6 +153,7 @@ fn a_slow_console_holds_up_no_unit() {
 
 /// Writes `count` lines of 1000 bytes through a logd that cannot write log files. Returns logd's output,
 /// which is not read until `delay_reader` has returned. That function gets logd and the writing thread.
+#[track_caller]
 fn burst_without_files(
     test: &str,
     options: &[&str],

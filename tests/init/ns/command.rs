@@ -15,6 +15,7 @@ use kit::{Plan, SOON, wait_until};
 const GRACE_IS_OVER: &str = "unable to end the leftover processes";
 
 /// The exit status of PID 1 with these arguments.
+#[track_caller]
 fn status_of(name: &str, arguments: &[&str]) -> i32 {
     Plan::new(name).arguments(arguments).start().end()
 }

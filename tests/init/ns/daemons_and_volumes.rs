@@ -113,6 +113,7 @@ fn a_program_in_the_foreground_is_followed_by_its_pid_file() {
 
 /// Waits until `unit` is up, its main process is the one that the pid file `file` names, and that process is not
 /// `former`. Returns the pid as the test sees it. The process need not be a child of PID 1.
+#[track_caller]
 pub fn wait_for_daemon(node: &kit::Node, unit: &str, file: &str, former: i32) -> i32 {
     // Searches the descendants of `parent` for the process whose pid in the node's namespace is `inner`.
     fn find(parent: i32, inner: i32) -> Option<i32> {
@@ -133,7 +134,8 @@ pub fn wait_for_daemon(node: &kit::Node, unit: &str, file: &str, former: i32) ->
         found = daemon_pid().filter(|pid| *pid != former);
         found.is_some()
     });
-    found.unwrap_or_else(|| panic!("{unit} is not followed:\n{}", node.read("out")))
+    let Some(pid) = found else { panic!("{unit} is not followed: {}\n{}", node.unit(unit), node.read("out")) };
+    pid
 }
 
 #[test]

@@ -14,6 +14,7 @@ use crate::supervision::python;
 use kit::need;
 use kit::{Node, Plan, SOON, wait_until};
 
+#[track_caller]
 fn request(node: &Node, arguments: &[&str]) {
     let (code, _, err) = initctl(&[arguments, &["--pid", &node.pid.to_string()]].concat());
     assert_eq!(code, Some(0), "{arguments:?}: {err}{}", node.read("out"));
@@ -73,6 +74,7 @@ fn units_work_on_linux_5_15() {
 }
 
 /// Starts a node with one daemon, without cgroups, and with hard `limits` that PID 1 cannot raise.
+#[track_caller]
 fn start_with_limits(limits: &str, keys: &str) -> Node {
     let exec = ["sh", "-c", "setsid sh -c 'sleep 1000 & echo $! >@/d.pid'"];
     let command = format!(

@@ -51,6 +51,7 @@ fn backoff_deadline(node: &Node) -> u64 {
 
 /// The number of lines in the log of `unit`. They must be numbered without a gap. An incomplete
 /// last line does not count.
+#[track_caller]
 fn count_numbered_lines(node: &Node, unit: &str) -> u64 {
     let files = [format!("log/cluster-os/{unit}.log.1"), format!("log/cluster-os/{unit}.log")];
     let text: String = files.iter().map(|file| node.read(file)).collect();
@@ -74,6 +75,7 @@ struct Baseline {
 }
 
 /// Takes samples until `crasher` and `dier` have each restarted twice.
+#[track_caller]
 fn sample_baseline(node: &Node) -> Baseline {
     let restarts = |unit: &str| unit_field(node, unit, "restarts");
     let crasher_goal = restarts("crasher") + 2;

@@ -15,6 +15,7 @@ const TWO_UNITS: &str =
     "[unit.a]\nexec = [\"sleep\", \"1000\"]\n[unit.b]\nexec = [\"sleep\", \"1000\"]\nbinds = [\"a\"]\n";
 
 /// Queues a request for the unit with this index in this generation of the table.
+#[track_caller]
 fn queue_request(node: &Node, unit: u16, wish: Operation, generation: u64) {
     let number = number(Request { unit: UnitId(unit), wish }, generation);
     let sent = queue(node.pid, SIGNAL, number);

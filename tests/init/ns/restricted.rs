@@ -91,6 +91,7 @@ fn count_in_output(node: &kit::Node, text: &str) -> usize {
 
 /// Starts a node with a restriction, kills a unit, and shuts the node down. Each error in `errors` must be logged once,
 /// and no other error.
+#[track_caller]
 fn run_restricted(name: &str, launcher: &str, errors: &[&str], pid_1: bool) {
     let directory = programs(name);
     // Another user may not have access to the node's own directory.

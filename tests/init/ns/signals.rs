@@ -59,6 +59,7 @@ struct Fixture {
 
 impl Fixture {
     /// Starts a node in this mode with as many receivers as it can have.
+    #[track_caller]
     fn new(mode: Mode) -> Fixture {
         // The unit asks for every signal that can be forwarded, except HUP: a forwarded HUP would no longer reload the
         // table. libc reserves 32 and 33.

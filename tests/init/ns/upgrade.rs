@@ -17,6 +17,7 @@ use kit::need;
 use kit::{Node, Plan, SOON, wait_until};
 
 /// Queues a request for the unit with this index in this generation of the table.
+#[track_caller]
 fn queue_request(node: &Node, unit: u16, wish: Operation, generation: u64) {
     let sent = queue(node.pid, SIGNAL, number(Request { unit: UnitId(unit), wish }, generation));
     assert!(sent.is_ok(), "{wish:?}: {sent:?}");

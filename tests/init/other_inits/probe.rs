@@ -60,6 +60,7 @@ fn exit_as_text(node: &mut Node) -> String {
 }
 
 /// The exit status of the init with this command.
+#[track_caller]
 fn exit_status(peer: &Peer, argv: &[&str]) -> String {
     exit_as_text(&mut peer.plan(argv).start())
 }
@@ -174,6 +175,7 @@ fn sigchld_ignored(peer: &Peer) -> String {
 }
 
 /// The signal mask of the command. The command is `grep`, since a shell would clear the mask of its children.
+#[track_caller]
 fn mask(peer: &Peer, launcher: &str) -> Option<u64> {
     let mut node = peer.plan(&["grep", "SigBlk", "/proc/self/status"]).started_as(launcher).start();
     exit_as_text(&mut node);

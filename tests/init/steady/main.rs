@@ -83,6 +83,7 @@ fn measured(node: &Node, what: &str, act: impl FnOnce()) -> Usage {
 }
 
 /// Starts this program as the node's init, with this unit table.
+#[track_caller]
 fn start(table: &str) -> Node {
     let own = std::env::current_exe().expect("our own path");
     let logd = Path::new(kit::INIT).parent().expect("a directory").display().to_string();

@@ -20,6 +20,7 @@ fn node(name: &str) -> TempRoot {
 
 /// The output of `script` in this shell; `None` if the shell is not installed. The test `test` is then reported as
 /// skipped.
+#[track_caller]
 fn run_in_shell(test: &str, dir: &TempRoot, shell: &[&str], script: &str) -> Option<String> {
     let programs = Path::new(env!("CARGO_BIN_EXE_initctl")).parent().expect("a directory");
     let path = format!("{}:{}", programs.display(), std::env::var("PATH").unwrap_or_default());

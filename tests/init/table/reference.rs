@@ -295,6 +295,7 @@ fn hidden_in(path: PathBuf) -> usize {
     }
 }
 
+#[track_caller]
 fn assert_complete(program: &Program) {
     // The help does not show hidden options. So the test counts them in the source, to check that `hidden` lists all.
     let hidden = hidden_in(repository().join(program.source));

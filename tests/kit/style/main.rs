@@ -16,6 +16,7 @@ mod source;
 use source::Finding;
 
 /// Fails if there are findings, and prints one a line.
+#[track_caller]
 fn assert_no_findings(found: &[Finding]) {
     let lines: Vec<_> = found.iter().map(|finding| finding.0.as_str()).collect();
     assert!(lines.is_empty(), "{} findings:\n{}", lines.len(), lines.join("\n"));

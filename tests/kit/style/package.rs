@@ -43,6 +43,7 @@ fn unlisted_crates(tree: &str) -> Vec<Finding> {
 }
 
 /// The output of `cargo tree` with these further options: the linked crates, one a line.
+#[track_caller]
 pub fn cargo_tree(options: &[&str]) -> String {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let output = Command::new(cargo)

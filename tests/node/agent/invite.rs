@@ -9,6 +9,7 @@ const ROTATED: &str = "Hx4dHBsaGRgXFhUUExIREA8ODQwLCgkIBwYFBAMCAQA=";
 const SEEDS: &str = "var/lib/cluster-os/seeds";
 
 /// Runs `invite --env` on `node`. Returns the printed variables, and stderr.
+#[track_caller]
 fn invited(node: &Node) -> (String, String) {
     let result = node.run(&["invite", "--env"], &[]);
     assert_eq!(result.code, Some(0), "{}", result.err);
@@ -22,6 +23,7 @@ fn value(variables: &str, name: &str) -> String {
 }
 
 /// Creates a node whose cluster key has been rotated. Returns the node and its join key.
+#[track_caller]
 fn rotated(name: &str) -> (Node, String) {
     let node = Node::new(name);
     assert_eq!(node.init(&[]).code, Some(0));

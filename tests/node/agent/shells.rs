@@ -4,6 +4,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 /// The output of `node-agent completions SHELL`.
+#[track_caller]
 fn script(shell: &str) -> String {
     let output = Command::new(env!("CARGO_BIN_EXE_node-agent")).args(["completions", shell]).output().expect("run");
     assert!(output.status.success());
@@ -11,6 +12,7 @@ fn script(shell: &str) -> String {
 }
 
 /// Runs `text` in a shell and returns its output. Skips the test `test` if the shell is not installed.
+#[track_caller]
 fn answer(test: &str, shell: &[&str], text: &str) -> Option<String> {
     let path = std::env::var("PATH").unwrap_or_default();
     if !path.split(':').any(|directory| Path::new(directory).join(shell[0]).exists()) {

@@ -74,6 +74,7 @@ impl Keys {
         Some(keys)
     }
 
+    #[track_caller]
     fn run(&self, script: &str) -> String {
         let output = Command::new("sh").args(["-c", script]).current_dir(&self.0).output().expect("a shell");
         assert!(output.status.success(), "{script}: {output:?}");

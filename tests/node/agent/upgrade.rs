@@ -131,6 +131,7 @@ fn proxy() -> (String, mpsc::Receiver<String>) {
 }
 
 /// Checks that the upgrade fails with `cause`, and prints no part of the password `s/cret`. Returns its stderr.
+#[track_caller]
 fn assert_refused(node: &Node, url: &str, cause: &str) -> String {
     let CommandResult { code, out, err } = node.run(&["upgrade", url], &[]);
     assert_eq!(code, Some(1), "{url}: {err}");
@@ -139,6 +140,7 @@ fn assert_refused(node: &Node, url: &str, cause: &str) -> String {
     err
 }
 
+#[track_caller]
 fn assert_installed(node: &Node, url: &str, variables: &[(&str, &str)]) -> String {
     let CommandResult { code, out, err } = node.run(&["upgrade", url], variables);
     assert_eq!(code, Some(0), "{url}: {err}");

@@ -149,6 +149,7 @@ fn a_flood_leaves_membership_right_and_memory_flat() {
 }
 
 /// Checks that each cause of a refusal was logged with the sender's address, and at most once a minute.
+#[track_caller]
 fn assert_logged(victim: &Agent, outsider: &str, minutes: usize) {
     let log = victim.log();
     // "acket" matches both "Packet" and "packet".

@@ -49,6 +49,7 @@ struct Cluster {
 
 impl Cluster {
     /// Starts the agents of a cluster, and records their views.
+    #[track_caller]
     fn new(lan: Lan, title: &'static str, dir: &Path, programs: [Program; CLUSTER_SIZE]) -> Cluster {
         let seed = lan.host(0).gossip;
         let mut agents = Vec::new();
@@ -86,6 +87,7 @@ impl Cluster {
 
 /// Starts the clusters of a test, and waits until each is complete. If `with_pure_gossipd`, a third cluster has only
 /// `gossipd`. `first_lan` is the number of the first network.
+#[track_caller]
 fn start_clusters(test: &str, first_lan: usize, with_pure_gossipd: bool) -> Vec<Cluster> {
     use Program::{Ours, Serf};
     let began = Instant::now();

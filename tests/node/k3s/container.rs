@@ -37,6 +37,7 @@ pub fn before(sandbox: &Sandbox, more: &str) -> String {
 }
 
 /// Starts a node with this unit table in the cgroup `tree`.
+#[track_caller]
 pub fn node(sandbox: &Sandbox, tree: &Tree, name: &str, table: &str, more: &str) -> Node {
     tree.start(name, table, "--cgroup --net", &before(sandbox, more))
 }

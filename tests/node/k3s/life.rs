@@ -53,11 +53,13 @@ fn sandbox(name: &str, variables: &[(&str, &str)]) -> Sandbox {
 }
 
 /// Starts the node with 9 seconds for its shutdown.
+#[track_caller]
 fn start(sandbox: &Sandbox, tree: &Tree, name: &str) -> Node {
     start_with(sandbox, tree, name, 9)
 }
 
 /// Starts the node with `budget` seconds for its shutdown.
+#[track_caller]
 fn start_with(sandbox: &Sandbox, tree: &Tree, name: &str, budget: u64) -> Node {
     let exports: String = sandbox.variables.iter().map(|(name, value)| format!("export {name}='{value}'\n")).collect();
     // Inserts the option after the first word of the init's command line.
@@ -76,6 +78,7 @@ fn wait_for_pods(node: &Node, tree: &Tree) -> Vec<i32> {
 }
 
 /// Checks that wg0 was stopped last, and that nothing of k3s or its pods was left by then.
+#[track_caller]
 fn assert_nothing_left(sandbox: &Sandbox, node: &Node, tree: &Tree) {
     let last = node.read("last");
     assert!(last.starts_with("reason shutdown\n"), "{last}{}", node.read("out"));

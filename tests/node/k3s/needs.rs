@@ -12,6 +12,7 @@ fn sandbox(name: &str) -> Sandbox {
 }
 
 /// Checks that k3s is refused, and that `line` is the only error.
+#[track_caller]
 fn assert_refused(sandbox: &Sandbox, line: &str) {
     let result = sandbox.run(&["k3s"]);
     // wg0 may appear a moment later, so this error is retried.
@@ -26,6 +27,7 @@ fn assert_refused(sandbox: &Sandbox, line: &str) {
 }
 
 /// Checks that k3s starts as a server.
+#[track_caller]
 fn assert_starts(sandbox: &Sandbox) {
     let result = sandbox.run(&["k3s"]);
     assert_eq!(result.code, Some(0), "{}", result.err);

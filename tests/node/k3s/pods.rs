@@ -73,6 +73,7 @@ fn no_trees() -> Option<&'static str> {
 }
 
 /// The processes of the pod that are still there.
+#[track_caller]
 fn living(sandbox: &Sandbox) -> Vec<i32> {
     let pids: Vec<i32> = sandbox.text("pids").lines().filter_map(|pid| pid.parse().ok()).collect();
     assert!(!pids.is_empty(), "no pod was started");

@@ -12,6 +12,7 @@ fn refused(sandbox: &Sandbox) -> Vec<String> {
 }
 
 /// Like [`refused`], with another exit code.
+#[track_caller]
 fn refused_with(sandbox: &Sandbox, code: i32) -> Vec<String> {
     let before = files(&sandbox.root);
     let result = sandbox.run(&["k3s"]);

@@ -27,6 +27,7 @@ fn server(name: &str, token_file: &str) -> Sandbox {
 }
 
 /// Starts k3s, and returns the token that it gets.
+#[track_caller]
 fn token_after_start(sandbox: &Sandbox) -> String {
     let result = sandbox.run(&["k3s"]);
     let token = sandbox.text(RUNTIME_TOKEN_FILE);

@@ -47,6 +47,7 @@ fn refusal(sandbox: &mut Sandbox, version: &str, settings: &str) -> Option<Strin
 }
 
 /// Checks that both the start and `config` refuse a change.
+#[track_caller]
 fn assert_refused(sandbox: &mut Sandbox, version: &str, settings: &str, remedy: &str) {
     let said = refusal(sandbox, version, settings).expect("a refusal");
     assert!(said.starts_with("78 "), "{said}");

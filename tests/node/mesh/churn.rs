@@ -300,6 +300,7 @@ struct Session {
 
 impl Sessions {
     /// Checks that no session between these nodes was lost since the last call.
+    #[track_caller]
     fn check(&mut self, quiet: &[&RunningNode]) {
         let keys: BTreeSet<WgKey> = quiet.iter().map(|running| running.node.key).collect();
         for (at, running) in quiet.iter().enumerate() {
@@ -319,6 +320,7 @@ impl Sessions {
 }
 
 /// Checks that `running` and its verified peers all have different addresses.
+#[track_caller]
 fn assert_distinct_addresses(running: &RunningNode) {
     let report = report(running);
     let peers = report["peers"].as_array().into_iter().flatten().filter(|peer| peer["verified"] == true);

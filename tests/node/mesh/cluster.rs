@@ -25,6 +25,7 @@ pub struct Cluster {
 
 impl Cluster {
     /// Starts `count` nodes, and waits for all their tunnels.
+    #[track_caller]
     pub fn new(count: u8) -> Cluster {
         Cluster::of((0..count).map(|_| (Node::new(), Gossip::Ours)))
     }
@@ -64,10 +65,12 @@ impl Cluster {
     }
 
     /// Like [`Cluster::power_off`], after an orderly shutdown.
+    #[track_caller]
     pub fn shut_down(&mut self, number: u8) -> Node {
         self.nodes[usize::from(number) - 1].take().expect("a running node").shut_down()
     }
 
+    #[track_caller]
     pub fn power_on(&mut self, number: u8, node: Node) {
         self.nodes[usize::from(number) - 1] = Some(RunningNode::start(node, &Router::address(number).to_string()));
     }
@@ -138,6 +141,7 @@ impl Cluster {
 
     /// Waits until `members` have the same single key, are healthy, and have tunnels to each other and to none of
     /// `outsiders`. Checks that no file of the outsiders has that key, and returns it.
+    #[track_caller]
     pub fn converge(&self, members: &[u8], outsiders: &[u8]) -> String {
         let has_peer =
             |at: u8, other: u8| self[at].node.dump().peers.iter().any(|peer| peer.key == self[other].node.key);

@@ -13,6 +13,7 @@ use kit::need;
 use kit::{EVENTUALLY, wait_until};
 
 /// Powers a node off, and edits its `membership.json`.
+#[track_caller]
 fn damage(cluster: &mut Cluster, number: u8, edit: impl Fn(&str) -> String) -> Node {
     let path = cluster.path(number, "membership.json");
     let node = cluster.power_off(number);

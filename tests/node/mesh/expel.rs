@@ -29,6 +29,7 @@ fn expel(by: &RunningNode, name: &str) -> (Option<i32>, Value, String) {
 
 /// Runs `node-agent expel` on a k3s server with a fake API, and returns its output. The API records its requests, and
 /// fails unless `code` is 0. The command must exit with `code` too.
+#[track_caller]
 fn expel_with_k3s(by: &RunningNode, name: &str, code: i32) -> Value {
     let [program, credentials] = ["bin/k3s", "etc/rancher/k3s/k3s.yaml"].map(|file| by.node.root.join(file));
     for file in [&program, &credentials] {

@@ -200,6 +200,7 @@ fn ours(node: &Node, peers: &[PeerSpec]) -> [Duration; 7] {
 }
 
 /// Runs a program in the node's namespace.
+#[track_caller]
 fn run(node: &Node, argv: &[&str]) {
     let output = node.namespace.enter(|| Command::new(argv[0]).args(&argv[1..]).output().expect("it runs"));
     assert!(output.status.success(), "{argv:?}: {}", String::from_utf8_lossy(&output.stderr));

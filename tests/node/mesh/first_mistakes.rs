@@ -85,6 +85,7 @@ struct Newcomer {
 }
 
 impl Newcomer {
+    #[track_caller]
     fn start(site: &Site, mistake: Mistake) -> Newcomer {
         let mut plan = site.plan(3).container();
         let good_settings = plan.node_yaml.clone();

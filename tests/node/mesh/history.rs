@@ -13,6 +13,7 @@ use kit::need;
 use kit::wait_until;
 
 /// Restarts a node with the invitation of the node `by`.
+#[track_caller]
 fn move_to(cluster: &mut Cluster, number: u8, by: u8) {
     let key = invitation(cluster, by);
     restart_with(cluster, number, &key);

@@ -19,6 +19,7 @@ use kit::{EVENTUALLY, wait_until};
 type Tags = BTreeMap<String, String>;
 
 /// Starts three connected nodes; the first one is the victim.
+#[track_caller]
 pub fn start_three_nodes(router: &Router, victim: Node) -> [RunningNode; 3] {
     let mut victim = Some(victim);
     let nodes = [1, 2, 3].map(|number| {

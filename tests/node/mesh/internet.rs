@@ -55,6 +55,7 @@ impl Internet {
 
     /// Starts a node with the public address that ends in `number`. It joins the node at [`SERVER`], unless it is that
     /// node.
+    #[track_caller]
     pub fn server(&self, mut node: Node, number: u8) -> RunningNode {
         self.plug(&node.namespace, number);
         // As on a real server, packets for private addresses leave by the default route, and get no answer.
@@ -98,6 +99,7 @@ impl Home {
     }
 
     /// Starts a node in this home, with no setting but `NODE_JOIN`.
+    #[track_caller]
     pub fn start(&self, mut node: Node, number: u8, join: &'static str) -> RunningNode {
         self.plug(&node.namespace, number);
         node.join = join;

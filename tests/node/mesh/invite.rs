@@ -28,6 +28,7 @@ struct InvitedNode {
 
 impl InvitedNode {
     /// Starts the node with this number on an empty disk. `variables` has lines of `NAME=VALUE`.
+    #[track_caller]
     fn start(router: &Router, number: u8, yaml: &str, variables: &str) -> InvitedNode {
         let node = Node::new();
         router.plug(&node.namespace, number);
@@ -74,6 +75,7 @@ impl InvitedNode {
     }
 
     /// Runs a command that must succeed, and returns its stdout.
+    #[track_caller]
     fn run(&self, arguments: &[&str]) -> String {
         let output = self.node.namespace.enter(|| self.command(arguments).output().expect("node-agent"));
         assert!(output.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&output.stderr));

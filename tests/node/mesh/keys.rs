@@ -115,6 +115,7 @@ fn await_new_psk([one, two]: &[RunningNode; 2], last: &Psk) -> Psk {
 
 /// The output of `keys list --json`, which must be the same on both nodes: each key, the number of nodes that hold it,
 /// and the number of nodes that use it.
+#[track_caller]
 fn listed(of: &RunningNode) -> Vec<(String, u64, u64)> {
     let (code, out, err) = of.cli(&["keys", "list", "--json"]);
     assert_eq!((code, err.as_str()), (Some(0), ""), "{out}");
@@ -144,6 +145,7 @@ fn row(key: &str, held: u64, used: u64) -> (String, u64, u64) {
 }
 
 /// Runs `node-agent keys`, and checks that it succeeds with this output.
+#[track_caller]
 fn assert_keys_command(running: &RunningNode, arguments: &[&str], expected: &str) {
     let done = running.cli(&[&["keys"], arguments].concat());
     assert_eq!(done, (Some(0), format!("{expected}\n"), String::new()));

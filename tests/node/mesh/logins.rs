@@ -33,6 +33,7 @@ fn share(site: &Site, signer: &str, machine: &Machine, keys: &[&str], more: &str
     site.share(signer, &[&machine.address], &(site.laptop.login(keys) + more))
 }
 
+#[track_caller]
 fn assert_refused((code, out, error): Outcome, cause: &str) {
     assert_ne!(code, Some(0), "{code:?}: {out}{error}");
     assert!(error.contains(cause), "{code:?}: {out}{error}");

@@ -19,6 +19,7 @@ pub fn invitation(cluster: &Cluster, by: u8) -> String {
 }
 
 /// Restarts a node with another `CLUSTER_AUTH_KEY`.
+#[track_caller]
 pub fn restart_with(cluster: &mut Cluster, number: u8, key: &str) {
     let mut node = cluster.power_off(number);
     key.clone_into(&mut node.auth_key);

@@ -211,20 +211,24 @@ impl Node {
     }
 
     /// Starts `node-agent wg0`, and waits until it is ready. Also returns its sd_notify message.
+    #[track_caller]
     pub fn up(&self) -> (Agent, String) {
         self.up_with(&[])
     }
 
     /// Like [`Node::up`], with these environment variables.
+    #[track_caller]
     pub fn up_with(&self, variables: &[(&str, &str)]) -> (Agent, String) {
         self.start_wg0(&["wg0"], variables)
     }
 
     /// Like [`Node::up`], but in user space also if the kernel has WireGuard.
+    #[track_caller]
     pub fn up_in_user_space(&self) -> (Agent, String) {
         self.start_wg0(&["wg0", "--userspace"], &[])
     }
 
+    #[track_caller]
     fn start_wg0(&self, arguments: &[&str], variables: &[(&str, &str)]) -> (Agent, String) {
         let path = self.root.join("notify");
         let _ = fs::remove_file(&path);

@@ -11,6 +11,7 @@ use kit::network::no_network;
 use kit::{EVENTUALLY, wait_until};
 
 /// Checks the error and the exit code of `wg0`, which must have created nothing.
+#[track_caller]
 fn assert_refused(node: &Node, output: &Output, code: i32, cause: &str) {
     let expected = format!("node-agent: error: unable to bring up {}: {cause}\n", node.interface);
     assert_eq!(String::from_utf8_lossy(&output.stderr).as_ref(), expected.as_str());
@@ -119,6 +120,7 @@ fn a_link_that_is_not_ours() {
 }
 
 /// Checks that `wg0` is refused because of this overlap, and has created nothing.
+#[track_caller]
 fn assert_overlap(node: &Node, clash: &str) {
     let output = node.run(&["wg0"]);
     let expected = format!("node-agent: error: unable to bring up {}: {clash}\n", node.interface);

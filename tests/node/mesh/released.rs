@@ -42,6 +42,7 @@ pub fn no_releases() -> Option<String> {
     }
 }
 
+#[track_caller]
 fn cluster(versions: &[Option<&str>]) -> Cluster {
     Cluster::of(versions.iter().map(|version| {
         let mut node = Node::new();
@@ -51,6 +52,7 @@ fn cluster(versions: &[Option<&str>]) -> Cluster {
 }
 
 /// Restarts a node with the programs of another version.
+#[track_caller]
 fn install(cluster: &mut Cluster, number: u8, version: Option<&str>) {
     let mut node = cluster.power_off(number);
     node.programs = version.and_then(programs);

@@ -111,6 +111,7 @@ fn what_is_changed_by_hand_is_put_right() {
 }
 
 /// Removes the addresses and routes of the interface; each one is restored.
+#[track_caller]
 fn assert_repairs_link(one: &RunningNode, two: &RunningNode) {
     let node = &one.node;
     for (address, length) in [(IpAddr::V4(node.address), 16), (IpAddr::V6(node.ula), 64)] {
@@ -156,6 +157,7 @@ fn assert_follows_underlay_mtu(one: &RunningNode) {
 }
 
 /// Removes, changes and adds peers; the agent restores the right ones.
+#[track_caller]
 fn assert_repairs_peers(one: &RunningNode, two: &RunningNode) {
     let node = &one.node;
     let right = node.dump().peers.remove(0);
@@ -196,6 +198,7 @@ fn assert_repairs_peers(one: &RunningNode, two: &RunningNode) {
 }
 
 /// Changes the private key and the port of the device; both are restored.
+#[track_caller]
 fn assert_repairs_device(one: &RunningNode, two: &RunningNode) {
     let node = &one.node;
     let mut stranger = Zeroizing::new([0x70; 32]);
@@ -232,6 +235,7 @@ fn assert_repairs_endpoint(one: &RunningNode, two: &RunningNode) {
 }
 
 /// Deletes the interface: it is created again with its peer.
+#[track_caller]
 fn assert_recreates_link(one: &RunningNode, two: &RunningNode) {
     let node = &one.node;
     let before = node.index();

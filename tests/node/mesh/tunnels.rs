@@ -19,6 +19,7 @@ pub fn pair() -> (Node, Node, [crate::namespaces::Agent; 2], String) {
 }
 
 /// Connects two nodes by a wire, and makes them peers.
+#[track_caller]
 fn join(one: Node, two: Node) -> (Node, Node, [crate::namespaces::Agent; 2], String) {
     one.namespace.wire(&two.namespace);
     let (first, notification) = one.up();
@@ -59,6 +60,7 @@ fn two_nodes_reach_each_other_and_nothing_is_done_twice() {
 }
 
 /// Checks the connection by IPv6 with `ping`, if that is installed.
+#[track_caller]
 fn pings(one: &Node, two: &Node) {
     let ping = || Command::new("ping").args(["-6", "-c", "1", "-W", "5", &two.ula.to_string()]).output();
     match one.namespace.enter(ping) {
@@ -114,6 +116,7 @@ fn a_preshared_key_changes_and_the_session_goes_on() {
 }
 
 /// Compares the state of the device with the output of `wg`, if that is installed.
+#[track_caller]
 fn wg_agrees(one: &Node, two: &Node) {
     let show = || Command::new("wg").args(["show", &one.interface, "dump"]).output();
     let Ok(output) = one.namespace.enter(show) else {

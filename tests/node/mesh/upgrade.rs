@@ -99,6 +99,7 @@ fn cut_power(machine: &Machine, witness: &Machine) {
 
 /// Waits until the command exits or its own machine reboots. Returns the command's exit code and its output without
 /// times and progress. The machine n3 loses its power during its shutdown.
+#[track_caller]
 fn drive_rollout(machines: &[Machine], (mut command, log): (Process, PathBuf)) -> (Option<i32>, String) {
     let mut status = None;
     let ended = within(ROLLOUT_TIMEOUT, || {

@@ -143,6 +143,7 @@ impl Site {
     }
 }
 
+#[track_caller]
 fn ip(namespace: &Namespace, arguments: &str) {
     let status = namespace.enter(|| Command::new("ip").args(arguments.split(' ')).status());
     assert!(status.expect("ip").success(), "ip {arguments}");

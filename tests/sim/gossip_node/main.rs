@@ -21,6 +21,7 @@ use zeroize::Zeroizing;
 const MINUTE: Duration = Duration::from_secs(60);
 
 /// Starts `count` nodes at the same time. The first one is the seed of all.
+#[track_caller]
 fn cluster(world: &mut World, count: usize, change: impl Fn(&mut NodeConfig)) {
     for _ in 0..count {
         world.start(|setup| {

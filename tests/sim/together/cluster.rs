@@ -221,6 +221,7 @@ impl Cluster {
     }
 
     /// Makes the node leave, and ends its process.
+    #[track_caller]
     pub fn leave(&mut self, at: usize) {
         self.world.handle(at, Event::Leave);
         let limit = self.world.now + MINUTE;
@@ -623,6 +624,7 @@ impl Cluster {
 
     /// Waits until [`Cluster::first_error`] finds no error, and checks that none appears later. The returned cost is
     /// measured from `began`.
+    #[track_caller]
     fn settle(&mut self, began: Time) -> Cost {
         let limit = self.world.now + SETTLE_TIMEOUT;
         while let Some(first_error) = self.first_error() {

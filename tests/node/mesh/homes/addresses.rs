@@ -21,6 +21,7 @@ fn cable(name: &str, ends: [(&Namespace, &str); 2]) {
     }
 }
 
+#[track_caller]
 fn start(mut node: Node, join: &'static str, advertise: &str) -> RunningNode {
     node.join = join;
     RunningNode::start(node, advertise)

@@ -39,6 +39,7 @@ fn address(number: u8) -> String {
 
 impl Site {
     /// Creates the LAN, and starts the owner's servers.
+    #[track_caller]
     pub fn new() -> Site {
         let lan = Internet::new();
         let owner = Namespace::new();

@@ -18,6 +18,7 @@ use kit::within;
 pub const ALERT_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// Answers each request with the status and the body that `answer` makes of its head and its body. Returns the port.
+#[track_caller]
 fn listen(namespace: &Namespace, port: u16, answer: impl Fn(String, String) -> (u16, Vec<u8>) + Send + 'static) -> u16 {
     let exchange = move |mut client: TcpStream| -> io::Result<()> {
         client.set_read_timeout(Some(Duration::from_secs(10)))?;
@@ -45,6 +46,7 @@ fn request_path(head: &str) -> &str {
 }
 
 /// Serves `directory` as the channel `http://me:secret@HOST:8080/c`, without ranges, and only with the password.
+#[track_caller]
 pub fn serve(namespace: &Namespace, directory: PathBuf) {
     listen(namespace, 8080, move |head, _| {
         if !head.contains(&STANDARD.encode("me:secret")) {
@@ -68,6 +70,7 @@ pub struct Receiver {
 impl Receiver {
     /// Starts the server. If a path ends in a number, that number is the status of the answer. `/unknown` gets the
     /// answer of healthchecks.io for an unknown check.
+    #[track_caller]
     pub fn start(namespace: &Namespace) -> Receiver {
         let requests = Arc::new(Mutex::new(Vec::new()));
         let recorded = requests.clone();

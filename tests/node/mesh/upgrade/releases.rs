@@ -19,6 +19,7 @@ fn read_channel(machine: &Machine) -> Outcome {
     outcome
 }
 
+#[track_caller]
 fn assert_refuses(machine: &Machine, cause: &str) {
     let (code, _, error) = read_channel(machine);
     assert_eq!(code, Some(1), "{cause}: {code:?} {error}");

@@ -174,6 +174,7 @@ fn a_release_that_has_spoilt_data_is_barred_when_the_owner_stops_the_service() {
 }
 
 /// Lets a release damage the data of a service, and checks that the owner's `command` bars that release.
+#[track_caller]
 fn assert_bars_spoiling_release(command: &str) {
     let site = Site::new();
     let channel = site.channel("0s").replace("soak: 0s", "soak: 40s");

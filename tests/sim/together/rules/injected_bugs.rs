@@ -11,6 +11,7 @@ use crate::seed;
 /// Time for a change of the key to reach all connected nodes.
 const CHANGE_TIME: Duration = Duration::from_secs(10);
 
+#[track_caller]
 fn assert_found(regression: Regression, rule: u8, script: fn(&mut Scenario) -> Outcome) {
     let seed = seed();
     Scenario::run(seed, 5, script).unwrap();

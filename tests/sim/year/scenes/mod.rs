@@ -25,6 +25,7 @@ impl World {
         world
     }
 
+    #[track_caller]
     fn pass_until(&mut self, is_reached: impl Fn(&World) -> bool) {
         let deadline = self.now + DAY;
         while !is_reached(self) {
