@@ -8,6 +8,8 @@ set -uo pipefail
 repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 # shellcheck source=tests/kit/check.sh
 . "$repo/tests/kit/check.sh"
+# shellcheck source=tests/kit/network.sh
+. "$repo/tests/kit/network.sh"
 
 is_up() { initctl status "$1" --json | grep "\"name\": *\"$1\".*\"state\": *\"up\""; }
 # `has_copies SECONDS COUNT` succeeds if exactly COUNT processes run `sleep SECONDS`.
@@ -95,7 +97,7 @@ threads = { exec = ["python3", "$checks/service.py", "threads"], ready = "notify
 named = { exec = ["python3", "$checks/service.py", "named"], ready = "notify" }
 replaced = { exec = ["python3", "$checks/service.py", "replaced"], pid-file = "/run/replaced.pid", reload-signal = "USR2" }
 TOML
-PATH=$bin:/usr/bin:/bin:$PATH unshare --net --mount "${RUNSC:-runsc}" --root "$checks/state" --network=none --ignore-cgroups 'do' \
+PATH=$bin:/usr/bin:/bin:$PATH "${own_network[@]}" "${RUNSC:-runsc}" --root "$checks/state" --network=none --ignore-cgroups 'do' \
     "$bin/clusteros-init" --units "$checks/units.toml" --budget 1m -- "$repo/tests/init/gvisor.sh" inside 2>&1 |
     tee "$checks/out"
 grep -q ' passed, 0 failed' "$checks/out"

@@ -2,6 +2,9 @@
 # so it does not touch the host's engine, and leaves nothing behind. It needs root, and `within` from check.sh.
 # shellcheck shell=bash
 
+# shellcheck source=tests/kit/network.sh
+. "$(dirname "${BASH_SOURCE[0]}")/network.sh"
+
 # The engine's directory.
 engine=
 # The pid of the unshare process that holds the engine's namespaces.
@@ -13,10 +16,10 @@ engine_cgroup=clusteros-engine-$$
 # none starts. With ENGINE_NETWORK=host the engine is in the host's network. It would delete docker0 there, so it does
 # not start on a host that has one.
 engine_start() {
-    local words said network=(--net) options=''
+    local words said namespaces=("${isolated[@]}") options=''
     if [ "${ENGINE_NETWORK:-}" = host ]; then
         [ ! -e /sys/class/net/docker0 ] || return
-        network=()
+        namespaces=(unshare --fork --kill-child --pid --mount --mount-proc)
         options='--bridge=none --iptables=false --ip-forward=false '
     fi
     engine=$1
@@ -28,7 +31,7 @@ engine_start() {
     # use its default storage driver if the host's root is an overlay.
     for words in '' '--iptables=false' '--iptables=false --storage-driver=vfs'; do
         # shellcheck disable=SC2016 # the variables are the inner shell's
-        setsid unshare --fork --kill-child --pid --mount "${network[@]}" --uts --ipc --mount-proc -- sh -c '
+        setsid "${namespaces[@]}" --uts --ipc -- sh -c '
             ip link set lo up
             mount -t tmpfs tmpfs /run
             exec dockerd --host "unix://$0/docker.sock" --data-root "$0/data" --exec-root /run/docker --pidfile "$0/dockerd.pid" \

@@ -33,7 +33,7 @@ if [ "${1:-}" != inside ]; then
     . "$bed_sources/../../images/lib/host.sh"
     install_packages dnsmasq:dnsmasq-base curl:curl ping:iputils-ping iptables:iptables
     [ -e "$registry" ] || fetch_registry
-    exec unshare --net --mount --propagation private "$0" inside
+    exec "${own_network[@]}" "$0" inside
 fi
 work=$(mktemp -d) pids=() neighbour=''
 trap 'bed_down >/dev/null 2>&1; kill "${pids[@]}"; rm -rf "$work"' EXIT

@@ -10,6 +10,8 @@ set -uo pipefail
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 # shellcheck source=tests/kit/check.sh
 . "$here/../../kit/check.sh"
+# shellcheck source=tests/kit/network.sh
+. "$here/../../kit/network.sh"
 
 # `say LINE...` prints each command line of supervisorctl, its output without pids and times, and its exit code.
 say() {
@@ -1003,7 +1005,7 @@ case ${1:-} in
     summary
     ;;
 --record) LAB_BIN='' "$0" --isolated session >"$here/session.txt" && rm -r "$checks" ;;
---isolated) rm -r "$checks" && exec unshare -pf --kill-child --mount-proc --net "$0" --inside "$2" ;;
+--isolated) rm -r "$checks" && exec "${isolated[@]}" "$0" --inside "$2" ;;
 --inside)
     set -eE
     trap 'echo "line $LINENO: $BASH_COMMAND" >&2' ERR
@@ -1020,7 +1022,7 @@ case ${1:-} in
     ;;
 *)
     : "${LAB_BIN:?name the directory of the programs}"
-    if unshare -pf --mount-proc --net true 2>/dev/null; then
+    if "${isolated[@]}" true 2>/dev/null; then
         check session same_session session
         for name in any_uid fatal restarts rotation reload output debug_log surroundings instances stops listener socket \
             copies pid_proxy exit_status hangup unread_stderr copied_fifo large_logs rotated_tail \
