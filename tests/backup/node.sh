@@ -145,7 +145,7 @@ END
 # Flips one bit in a pack of n1 that has more than 300 kB.
 flip_a_bit() {
     local pack
-    pack=$(find server/n1/data -type f -size +300k | head -n 1)
+    pack=$(find server/n1/data -type f -size +300k -print -quit) || return
     python3 -c 'import mmap, os, sys; mmap.mmap(os.open(sys.argv[1], os.O_RDWR), 0)[5000] ^= 1' "$pack"
 }
 
@@ -168,10 +168,10 @@ scene() (
     cp -r "$here/empty" server/n2 || exit
     mkdir server/n{1,2}/{data,index,locks,snapshots} || exit
 
-    trap 'pkill -x restic; jobs -p | xargs -r kill; wait' EXIT
+    trap 'pkill -x restic || true; jobs -p | xargs -r kill || true; wait' EXIT
     serve || exit
     computer first || exit
-    watch_lines "$1"
+    "$1"
 )
 scenes() { for name; do check "${name//_/-}" scene "$name"; done; }
 

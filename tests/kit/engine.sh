@@ -48,7 +48,7 @@ engine_start() {
     return 1
 }
 
-engine_answers() { docker version >/dev/null 2>&1 || ! kill -0 "$holder" 2>/dev/null; docker version >/dev/null 2>&1; }
+engine_answers() { docker version >/dev/null 2>&1; }
 
 # Kills the engine and its containers, and removes its directory and cgroups.
 engine_stop() {
@@ -68,6 +68,6 @@ engine_stop() {
 }
 
 empty_cgroup() {
-    find "$1" -depth -type d -exec rmdir {} + 2>/dev/null
+    find "$1" -depth -type d -exec rmdir {} + 2>/dev/null || true
     [ ! -d "$1" ]
 }

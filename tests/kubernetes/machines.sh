@@ -48,7 +48,8 @@ powered() {
     local k
     for k in 1 2; do
         if [ -e "$LAB_STATE/node$k/exit" ]; then
-            bed_kill "$k" && lab start "$k"
+            # Only COMMAND decides: the caller repeats this until it succeeds.
+            { bed_kill "$k" && lab start "$k"; } || true
         fi
     done
     "$@"

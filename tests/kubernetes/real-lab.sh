@@ -174,7 +174,8 @@ page_of() {
 # processes. The last includes the children that they have waited for, except those of PID 1, which are the orphans of
 # containerd. In /proc/PID/stat, fields 14 and 15 are the process's own time, and 16 and 17 that of its children.
 cpu_ticks() {
-    cat "/proc/$(pid1 "$1")"/root/proc/[0-9]*/stat 2>/dev/null |
+    # A process may exit before its file is read.
+    { cat "/proc/$(pid1 "$1")"/root/proc/[0-9]*/stat 2>/dev/null || true; } |
         awk -v k3s="$(unit "$1" k3s pid)" -v wg0="$(unit "$1" wg0 pid)" '
             $1 == k3s { of_k3s = $14 + $15; next }
             $1 == wg0 { of_wg0 = $14 + $15; next }

@@ -139,7 +139,7 @@ restore_etcd() {
     read_guide etcd 'Restore etcd'
     take 'etcd restore' || return
     typed=${typed/node1/node$1}
-    shown=$(grep -v -e before-ID -e 'to join again' <<<"$shown")
+    shown=$(grep -v -e before-ID -e 'to join again' <<<"$shown") || true
     attempt at_home
 }
 

@@ -93,10 +93,10 @@ nothing_is_left() {
     local left
     bed_down || return
     left=$(
-        find /sys/fs/cgroup /sys/class/net -name "${LAB_BRIDGE}n[0-9]" -o -name "$LAB_BRIDGE" 2>/dev/null
-        grep -F "$LAB_STATE/" /proc/self/mountinfo
-        ls -d "$LAB_STATE" 2>/dev/null
-    ) || true
+        find /sys/fs/cgroup /sys/class/net -name "${LAB_BRIDGE}n[0-9]" -o -name "$LAB_BRIDGE" 2>/dev/null || true
+        grep -F "$LAB_STATE/" /proc/self/mountinfo || true
+        ls -d "$LAB_STATE" 2>/dev/null || true
+    )
     [ -z "$left" ] || because "left on the host: $left"
 }
 

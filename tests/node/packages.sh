@@ -158,7 +158,10 @@ leave_nothing() {
     on_host b sh -c '! pidof gossipd node-agent && ! ip link show wg0' || because "something still runs" || return
     on_host b dpkg --purge clusteros-node || return
     local left
-    left=$(on_host b find / -path /root -prune -o -path /proc -prune -o -path /sys -prune -o -name '*cluster*os*' -print; on_host b grep mesh /etc/hosts) || true
+    left=$(
+        on_host b find / -path /root -prune -o -path /proc -prune -o -path /sys -prune -o -name '*cluster*os*' -print || true
+        on_host b grep mesh /etc/hosts || true
+    )
     [ -z "$left" ] || because "a purge left $left"
 }
 go_on_with_earlier_files() {

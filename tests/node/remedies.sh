@@ -59,7 +59,7 @@ restart_node() {
 
 settings_of() { echo "$scratch/$1/etc/cluster-os/node.yaml"; }
 invite() { on_host "$seed" node-agent invite >"$(settings_of "$1")"; }
-status() { on_host "$1" node-agent status 2>&1; }
+status() { on_host "$1" node-agent status 2>&1 || true; }
 status_matches() { grep -qE -- "$2" <<<"$(status "$1")"; }
 lacks() { ! status_matches "$@"; }
 

@@ -95,8 +95,9 @@ pods_that_stayed_run_again() {
 
 # `drain_by_hand K SECONDS` prints what a drain with this timeout says, and its exit code.
 drain_by_hand() {
-    on "$1" env "CLUSTEROS_STOP_USEC=${2}000000" node-agent k3s --drain 2>&1
-    echo "exit $?"
+    local status=0
+    on "$1" env "CLUSTEROS_STOP_USEC=${2}000000" node-agent k3s --drain 2>&1 || status=$?
+    echo "exit $status"
 }
 
 budget_holds() {

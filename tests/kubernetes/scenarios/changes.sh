@@ -76,7 +76,7 @@ write_to() {
         "https://${LAB_NET%.*}.1$1:6443/api/v1/namespaces/default/configmaps/stream"
 }
 
-servers_up() { for k in 1 2 3; do unit "$k" k3s state; done 2>/dev/null | grep -cx up; }
+servers_up() { for k in 1 2 3; do unit "$k" k3s state || true; done 2>/dev/null | grep -cx up; }
 
 # Writes to the API once a second, and prints each result. Like a client with a list of servers, it stays with one
 # server until that fails.

@@ -24,7 +24,7 @@ database_runs() {
     on 2 initctl reload || return
     postgresql_up 'hostPath: {path: /var/lib/rancher/database}' || return
     eventually "$generous" sql -c 'create table rows (id serial primary key)' ||
-        because "$(cat "$volume/log"; kube describe pod postgresql-0)"
+        because "$(cat "$volume/log" || true; kube describe pod postgresql-0)"
 }
 
 insert='insert into rows default values returning id'
@@ -32,7 +32,7 @@ insert='insert into rows default values returning id'
 # Inserts rows and records their ids, until the shell that started it has ended.
 write_rows() {
     while [ -e "/proc/$$" ]; do
-        sql -c "$insert" 2>/dev/null
+        sql -c "$insert" 2>/dev/null || true
         sleep 0.2
     done >>"$committed"
 }

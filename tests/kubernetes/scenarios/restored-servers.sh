@@ -17,7 +17,7 @@ writes() { kube exec deployment/db -- sh -c "echo $1 >/data/file"; }
 is_whole() {
     local k
     eventually "$generous" has_file "$1" ||
-        because "$(for k in "${@:2}"; do on "$k" node-agent status; done; kube get nodes,pods -o wide)" || return
+        because "$(for k in "${@:2}"; do on "$k" node-agent status || true; done; kube get nodes,pods -o wide)" || return
     for k in "${@:2}"; do
         eventually "$generous" sees_three_voters "$k" &&
             eventually "$generous" on "$k" node-agent status --check &&

@@ -11,7 +11,7 @@ sql() { kube exec postgresql-0 -- psql -XqAt -h /data -U postgres -c "$1"; }
 has_rows() { [ "$(sql 'select count(*) from rows')" = "$1" ]; }
 
 rows_are_back() {
-    eventually "$generous" has_rows "$1" || because "$(on "$2" node-agent backup status; kube get nodes,pods -o wide)"
+    eventually "$generous" has_rows "$1" || because "$(on "$2" node-agent backup status || true; kube get nodes,pods -o wide)"
 }
 
 database_runs() {
