@@ -33,9 +33,11 @@ failing_disk() {
     add_photos 20k old || return
     clock '9 days ago' || return
     succeeds || return
-    touch "$photos/unreadable" && chmod 0 "$photos/unreadable"
+    touch "$photos/unreadable" || return
+    chmod 0 "$photos/unreadable" || return
     for day in 8 7; do
-        add_photos 20k "wedding-$day" && clock "$day days ago"
+        add_photos 20k "wedding-$day" || return
+        clock "$day days ago" || return
         refuses 'default/photos is not saved' without -dac_override,-dac_read_search backup now || return
     done
 
@@ -64,9 +66,9 @@ moved_and_repaired_history() {
     clock '8 days ago' || return
     succeeds || return
 
-    mkdir server/new &&
-        cp -r server/n2 server/new/n1 &&
-        to+=/new
+    mkdir server/new || return
+    cp -r server/n2 server/new/n1 || return
+    to+=/new
     RESTIC_FROM_PASSWORD=$password plain copy --from-repo "$former" || return
     find server/new/n1/data -type f -size +300k -delete
     plain repair index || return
@@ -228,8 +230,8 @@ broken_connections() {
     agent restore n1 || return
 
     # Each line of `breaks` has the command of restic, the number of connections, their bytes, and the exit status.
-    : >starts &&
-        printf 'restore %s\n' '1 24000000 0' '99 24000000' >breaks
+    : >starts
+    printf 'restore %s\n' '1 24000000 0' '99 24000000' >breaks
     starts || return
     diff -r "$photos" "computers/first${photos#"$root"}" || return
     [ "$(grep -cx restore starts)" -gt 3 ] || because "restic was started for: $(xargs <starts)"
@@ -255,7 +257,8 @@ download_that_goes_on() {
     says 'a restore has not ended' findings || return
     has_photos "$storage/.restoring" "$fetched" || return
 
-    : >starts && echo 'restore 99 38000000' >breaks
+    : >starts
+    echo 'restore 99 38000000' >breaks
     agent restore --volume default/photos --at "$(named_id <<<"$said")" || return
     has_photos "$photos" 40 || return
     [ "$(grep -cx restore starts)" = 1 ] || because 'the download has begun anew' || return
@@ -356,8 +359,8 @@ failing_retention() {
     succeeds || return
 
     # Dates the first failure back by two days.
-    jq '.forget_failure.first -= 2 * 86400' "$state" >earlier &&
-        cp earlier "$state"
+    jq '.forget_failure.first -= 2 * 86400' "$state" >earlier || return
+    cp earlier "$state" || return
     agent backup now || return
     says 'old backups are not removed since' findings || return
 

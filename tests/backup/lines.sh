@@ -409,9 +409,9 @@ moved_repository() {
     replace_node || return
     refuses 'several nodes had this name' agent restore n1 || return
 
-    mkdir server/new &&
-        mv server/n1 server/new &&
-        to+=/new
+    mkdir server/new || return
+    mv server/n1 server/new || return
+    to+=/new
     computer clone || return
     configure || return
     night moved || return

@@ -82,7 +82,8 @@ unmounted_destination() {
 # Files vanish during a backup: restic lists the directory, and the slow link delays it before it reads the last files.
 deleted_files() {
     local number
-    mkdir -p "$photos" && for number in {10..49}; do head -c 3M /dev/urandom >"$photos/$number"; done
+    mkdir -p "$photos" || return
+    for number in {10..49}; do head -c 3M /dev/urandom >"$photos/$number"; done
     configure || return
     tc qdisc add dev lo root tbf rate 100mbit burst 1m latency 1s || return
     {

@@ -161,8 +161,8 @@ ends() {
 # --- the application of the last table -----------------------------------------------------------------------------
 
 start_application() {
-    mkdir -p "$root/etc/app" &&
-        (umask 077 && echo "$password" >"$root/etc/app/password")
+    mkdir -p "$root/etc/app" || return
+    (umask 077 && echo "$password" >"$root/etc/app/password") || return
     # The daily backup runs every two seconds here.
     start 3 '
         [unit.backup]

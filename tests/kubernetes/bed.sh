@@ -45,7 +45,7 @@ unit_is() { [ "$(unit "$1" "$2" state)" = "$3" ]; }
 # state `up` may still be that of the old process.
 k3s_is_new() {
     local pid
-    pid=$(unit "$1" k3s pid)
+    pid=$(unit "$1" k3s pid) || return
     [ -n "$pid" ] || return
     [ "$pid" != null ] || return
     [ "$pid" != "$2" ] || return

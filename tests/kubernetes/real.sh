@@ -196,7 +196,8 @@ outage() {
 power_cut() {
     local victim seconds limit=$((minor >= 24 ? 25 : 150))
     # The list ends with the name of a node, and so with its number.
-    victim=$(replicas app=web) && victim=${victim: -1}
+    victim=$(replicas app=web) || return
+    victim=${victim: -1}
     bed_kill "$victim" || return
     local survivor=$((victim % 3 + 1))
     seconds=$(outage "$survivor") || return

@@ -59,7 +59,7 @@ laptop() {
 shows_the_build() {
     local build command
     # Turns "node-agent VERSION (COMMIT ...)" into VERSION+COMMIT, with seven digits of the commit.
-    build=$(on_host node1 node-agent --version | sed -E 's/^node-agent //; s/ \(([0-9a-f]{7}).*/+\1/; s/ \(.*//')
+    build=$(on_host node1 node-agent --version | sed -E 's/^node-agent //; s/ \(([0-9a-f]{7}).*/+\1/; s/ \(.*//') || return
     for command in nodes peers; do
         on_host node1 node-agent "$command" | grep "^node2 .* $build " ||
             because "$command does not show $build" || return

@@ -179,8 +179,8 @@ go_on_with_earlier_files() {
 run_the_examples() {
     on_host a sh -c 'dpkg --install /root/clusteros-init_*.deb' || return
     mkdir -p "$scratch/a/root/checkout/tests/init"
-    cp "$repo/README.md" "$scratch/a/root/checkout/" &&
-        cp "$repo/tests/init/readme.sh" "$scratch/a/root/checkout/tests/init/"
+    cp "$repo/README.md" "$scratch/a/root/checkout/" || return
+    cp "$repo/tests/init/readme.sh" "$scratch/a/root/checkout/tests/init/" || return
     on_host a /root/checkout/tests/init/readme.sh /usr/bin || return
     on_host a initctl check /usr/share/doc/clusteros-node/examples/units.toml
 }

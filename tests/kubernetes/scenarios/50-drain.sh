@@ -102,8 +102,8 @@ drain_by_hand() {
 
 budget_holds() {
     local k said pods
-    pods=$(pods_of web) &&
-        k=$(head -n 1 <<<"$pods" | cut -d ' ' -f 2 | tr -d node)
+    pods=$(pods_of web) || return
+    k=$(head -n 1 <<<"$pods" | cut -d ' ' -f 2 | tr -d node)
     kube patch pdb web --type=merge -p '{"spec": {"minAvailable": 2}}' || return
     eventually "$generous" kube wait pdb/web --for='jsonpath={.status.desiredHealthy}=2' --timeout=5s || return
     eventually "$generous" agent_prints 1 status 'never allows an eviction.*default/web' ||

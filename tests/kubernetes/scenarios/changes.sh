@@ -158,7 +158,7 @@ all_log() {
 share_without_node3() {
     local pids
     on 3 cp /run/appliance/config/state.json /appliance/config/ || return
-    bed_kill 3
+    bed_kill 3 || return
     pids="$(unit 1 k3s pid) $(unit 2 k3s pid)"
 
     share "$@" || return

@@ -14,7 +14,7 @@ log_of() { echo "$LAB_STATE/node$1/rancher/lib/k3s/storage/$2/log"; }
 app() {
     local k
     for k in "${@:4}"; do mkdir -p "$(dirname "$(log_of "$k" "$1")")"; done
-    kube apply -f - <<END
+    kube apply -f - <<END || return
 apiVersion: v1
 kind: PersistentVolume
 metadata: {name: $1, labels: {scenario: grace}}

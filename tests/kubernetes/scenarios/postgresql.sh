@@ -87,8 +87,8 @@ round() {
     fi
 
     within "$generous" has_more_rows $(($(wc -l <"$committed") + 3)) || because "the client writes no more" || return
-    sort "$committed" >"$checks/expected" &&
-        lost=$(sql -c 'select id from rows' | sort | comm -13 - "$checks/expected")
+    sort "$committed" >"$checks/expected" || return
+    lost=$(sql -c 'select id from rows' | sort | comm -13 - "$checks/expected") || return
     [ -z "$lost" ] || because "committed rows are lost: $lost" || return
     within "$generous" unit_is 2 k3s-node 'done'
 }
