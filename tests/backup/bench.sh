@@ -32,10 +32,12 @@ echo "unchanged: $(median ours 1) s and $(median ours 2) kB; plain restic: $(med
 echo "ratio of the times: $(awk "BEGIN { printf \"%.2f\", $(median ours 1) / $(median theirs 1) }"); the first run with its check: $(<first)"
 
 # node-agent finds this wrapper of restic first. It clears the environment, so the paths are written into the wrapper.
-mkdir timed && cat >timed/restic <<END && chmod +x timed/restic || exit
+mkdir timed || exit
+cat >timed/restic <<END || exit
 #!/bin/sh
 exec /usr/bin/time --append --output $work/starts --format "%e s: restic \$3" $(command -v restic) "\$@"
 END
+chmod +x timed/restic || exit
 PATH=$work/timed:$PATH measure whole node-agent --root "$root" backup now &&
     cat starts &&
     echo "$(cut -d ' ' -f 1 whole) s in all"

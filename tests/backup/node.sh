@@ -14,7 +14,12 @@ fi
 
 ip link set lo up
 work=$(mktemp -d) && mount -t tmpfs none "$work" || exit 70
-trap 'cd / && umount -l "$work" && rmdir "$work"' EXIT
+remove_work() {
+    cd / || return
+    umount -l "$work" || return
+    rmdir "$work"
+}
+trap remove_work EXIT
 cd "$work" || exit 70
 
 root=$work/root storage=$work/root/var/lib/rancher/k3s/storage
@@ -112,10 +117,17 @@ new_disk() { mkdir -p "$1" && mount -t tmpfs -o "size=${2:-1g}" none "$1"; }
 # - `fatal-start`, if it exists, has the number of the `restic backup` at which the wrapper kills node-agent.
 # node-agent clears the environment, so the paths are written into the wrapper.
 watch_restic() {
-    mkdir watched && cat >watched/restic <<END && chmod +x watched/restic && PATH=$work/watched:$PATH
+    mkdir watched || return
+    cat >watched/restic <<END || return
 #!/bin/sh
 # Moves an --option behind the command, so that the command is always the third argument.
-case \$3 in --option=*) option=\$3 command=\$4 && shift 4 && set -- --json --cleanup-cache "\$command" "\$option" "\$@" ;; esac
+case \$3 in
+--option=*)
+    option=\$3 command=\$4
+    shift 4
+    set -- --json --cleanup-cache "\$command" "\$option" "\$@"
+    ;;
+esac
 echo "\$3" >>$work/starts
 if [ "\$3" = backup ] && [ -e $work/fatal-start ] && [ "\$(grep -cx backup $work/starts)" = "\$(cat $work/fatal-start)" ]; then
     exec kill -KILL \$PPID
@@ -126,6 +138,8 @@ if [ "\$3" = backup ] && [ -e $work/clock ]; then
 fi
 exec $(command -v restic) "\$@"
 END
+    chmod +x watched/restic || return
+    PATH=$work/watched:$PATH
 }
 
 # `serve_sftp` lets the address $sftp reach OpenSSH's server of SFTP without SSH. It needs watch_restic. A line

@@ -34,8 +34,10 @@ all_up() { [ "$(grep -c ' is up ' "$scratch/out")" -ge 10 ]; }
 has_freed_memory() { [ "$(memory)" -le 1400 ]; }
 small_at_rest() {
     # shellcheck disable=SC2016
-    unshare --mount --pid --fork --kill-child --mount-proc sh -c '
-        mount -t tmpfs none /run && mount -t tmpfs none /var/log && mount --bind /tmp /tmp &&
+    unshare --mount --pid --fork --kill-child --mount-proc sh -ec '
+        mount -t tmpfs none /run
+        mount -t tmpfs none /var/log
+        mount --bind /tmp /tmp
         exec "$1/clusteros-init" --units "$1/units.toml"' sh "$scratch" >"$scratch/out" 2>&1 &
     outer=$!
     # The totals must be the last line of the output, so the shell must not report that this job was killed.

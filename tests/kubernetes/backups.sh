@@ -19,7 +19,8 @@ turn_backups_on() {
 
 # `local_volume K` creates the claim `db`, with its volume on node K, as local-path would.
 local_volume() {
-    on "$1" sh -c "mkdir -p $volume && chown 999 $volume" && kube apply -f - <<END
+    on "$1" sh -c "mkdir -p $volume && chown 999 $volume" || return
+    kube apply -f - <<END
 apiVersion: v1
 kind: PersistentVolume
 metadata: {name: pvc-1}

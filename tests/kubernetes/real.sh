@@ -350,7 +350,11 @@ prepare_host() {
         images=$("$bed_sources/pack.sh" images) || exit
     if [ -z "${LAB_BIN:-}" ]; then
         install_packages "${linker_packages[@]}"
-        (trap 'give_back "$repo"' EXIT && cd "$repo" && cargo build --locked --release --bins) || exit
+        (
+            trap 'give_back "$repo"' EXIT
+            cd "$repo" || exit
+            cargo build --locked --release --bins
+        ) || exit
         LAB_BIN=${CARGO_TARGET_DIR:-$repo/target}/$(rustc -vV | sed -n 's/^host: //p')/release
     fi
     export LAB_BIN

@@ -76,14 +76,23 @@ boot() {
     add_host "$name" bridge "$2" || return
     # shellcheck disable=SC2016 # the inner shell expands the variables
     ip netns exec "$name" unshare --pid --mount --uts --ipc --cgroup --fork --kill-child sh -c '
-        hostname "$1" && mount --rbind "$2" "$2" && cd "$2" || exit
-        mount -t proc proc proc && mount --rbind /sys sys && umount -l sys/fs/cgroup
-        mount -t cgroup2 cgroup sys/fs/cgroup && mount -t tmpfs run run && mount -t tmpfs dev dev || exit
+        hostname "$1" || exit
+        mount --rbind "$2" "$2" || exit
+        cd "$2" || exit
+        mount -t proc proc proc || exit
+        mount --rbind /sys sys || exit
+        umount -l sys/fs/cgroup
+        mount -t cgroup2 cgroup sys/fs/cgroup || exit
+        mount -t tmpfs run run || exit
+        mount -t tmpfs dev dev || exit
         mkdir dev/net dev/pts dev/shm && mount -t devpts devpts dev/pts
         for device in null zero full random urandom tty net/tun; do
             touch "dev/$device" && mount --bind "/dev/$device" "dev/$device"
         done
-        pivot_root . mnt && umount -l /mnt && cd / && exec env -i container=test PATH=/usr/sbin:/usr/bin /sbin/init
+        pivot_root . mnt || exit
+        umount -l /mnt || exit
+        cd / || exit
+        exec env -i container=test PATH=/usr/sbin:/usr/bin /sbin/init
     ' sh "$name" "$disk" >"$scratch/$name.log" 2>&1 &
     echo $! >"$scratch/$name.pid"
     within "$generous" up "$name" || because "systemd did not start: $(tail -n 3 "$scratch/$name.log")"

@@ -38,8 +38,12 @@ choose "$@" >"$root/mesh/only"
 cat >"$root/mesh/init" <<'SH'
 #!/bin/busybox sh
 export PATH=/bin:/sbin:/usr/bin:/usr/sbin
-mount -t proc proc /proc && mount -t sysfs sys /sys && mount -t devtmpfs dev /dev
-mount -t tmpfs tmp /tmp && mount -t tmpfs tmp /var/tmp && mount -t tmpfs run /run
+mount -t proc proc /proc
+mount -t sysfs sys /sys
+mount -t devtmpfs dev /dev
+mount -t tmpfs tmp /tmp
+mount -t tmpfs tmp /var/tmp
+mount -t tmpfs run /run
 ln -s /proc/self/fd /dev/fd && ln -s fd/0 /dev/stdin
 . /mesh/sizes
 for module in $(sed 's/#.*//' /etc/cluster-os/modules); do modprobe "$module"; done
