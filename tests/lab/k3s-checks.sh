@@ -31,7 +31,7 @@ mkfifo /tmp/never && exec {never}<>/tmp/never
 sleep() { read -r -t "$1" -u "$never" || true; }
 kill_node() {
     if [ -e /run/node1.pid ]; then
-        kill -KILL "$(</run/node1.pid)"
+        kill -KILL "$(</run/node1.pid)" || true
     fi
     rm -f /run/node1.pid /var/log/node1
 } 2>/dev/null
@@ -50,7 +50,8 @@ refusal='node-agent: error: unable to start k3s: '
 # `said TEXT...` succeeds if the node's log contains one of the texts. It is polled, so it uses only shell builtins.
 said() {
     local content='' text
-    read -r -d '' content </var/log/node1
+    # The log has no NUL byte, so `read` always fails at its end.
+    read -r -d '' content </var/log/node1 || true
     for text; do
         if [[ $content == *"$text"* ]]; then
             return 0

@@ -495,13 +495,14 @@ belongings() {
 # Prints the processes in $checks/before that still exist, and its namespaces that a process or a mount still uses.
 remaining_namespaces() {
     {
-        readlink /proc/[0-9]*/ns/{pid,mnt,uts,ipc,pid_for_children} 2>/dev/null
+        # A process may end meanwhile.
+        readlink /proc/[0-9]*/ns/{pid,mnt,uts,ipc,pid_for_children} 2>/dev/null || true
         printf '%s\n' /proc/[0-9]* | sed 's,/proc/,process:,'
         cut -d ' ' -f 4 /proc/self/mountinfo
     } | sort -u | grep -Fxf "$checks/before"
 }
 remaining_links_and_mounts() {
-    ip -o link | grep -o "${LAB_BRIDGE}[^ @:]*"
+    ip -o link | grep -o "${LAB_BRIDGE}[^ @:]*" || true
     grep "$LAB_STATE" /proc/mounts
 }
 prints_nothing() { [ -z "$("$1")" ]; }

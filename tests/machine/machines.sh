@@ -149,7 +149,8 @@ finds() {
 has_started() { [ "$(grep -ac 'screen is up' "$APPLIANCE_RUN/node1/console.log")" = "$1" ]; }
 # Checks that node1 still has the identity that was saved in $run/before.
 same_node() {
-    inside node-agent info >"$run/after"
+    # After an error, the file has its message and so differs.
+    inside node-agent info >"$run/after" || true
     cmp "$run/before" "$run/after" || because "another node: $(<"$run/after")"
 }
 # Prints the offset of the data partition on the disk of node1, in bytes.

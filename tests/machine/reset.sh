@@ -20,7 +20,8 @@ disk_has() { grep -qaF -e "$1" <(dd if="$run/disks/node1.img" bs=1M skip=513 sta
 
 # `reset BOOTS` resets the machine, and waits for its boot with that number.
 reset() {
-    inside sh -c "node-agent reset --yes >/run/said 2>&1 &"
+    # The machine may reboot before its shell has answered.
+    inside sh -c "node-agent reset --yes >/run/said 2>&1 &" || true
     within "$generous" has_started "$1" || because "the machine does not start again: $(inside cat /run/said)"
 }
 

@@ -213,7 +213,8 @@ accepts_a_failing_image() {
 }
 
 powers_off() {
-    inside sh -c 'poweroff &'
+    # The machine may be off before its shell has answered.
+    inside sh -c 'poweroff &' || true
     within "$generous" test -e "$run/node1/exit" || because "it stays on" || return
     appliance stop
 }
