@@ -10,6 +10,8 @@
 set -euo pipefail
 # shellcheck source=tests/kit/check.sh
 . "$(dirname "${BASH_SOURCE[0]}")/../kit/check.sh"
+# shellcheck source=tests/kit/network.sh
+. "$(dirname "${BASH_SOURCE[0]}")/../kit/network.sh"
 trap 'rm -rf "$checks"' EXIT
 
 has_all() { [ "$(wc -l </run/starts)" = 10 ]; }
@@ -82,7 +84,7 @@ case ${1:-} in
     # A page of a program that is not written back yet would count as dirty.
     sync "$1"/{clusteros-init,logd,initctl}
     for ((round = 0; round < ${BENCH_ROUNDS:-15}; round++)); do
-        for program in --ours --theirs; do unshare --pid --fork --mount-proc --net "$0" "$program" "$1"; done
+        for program in --ours --theirs; do "${isolated[@]}" "$0" "$program" "$1"; done
     done
     ;;
 esac

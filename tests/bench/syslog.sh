@@ -9,6 +9,8 @@
 set -euo pipefail
 # shellcheck source=tests/kit/check.sh
 . "$(dirname "${BASH_SOURCE[0]}")/../kit/check.sh"
+# shellcheck source=tests/kit/network.sh
+. "$(dirname "${BASH_SOURCE[0]}")/../kit/network.sh"
 trap 'rm -rf "$checks"' EXIT
 messages=${BENCH_MESSAGES:-20000}
 
@@ -61,7 +63,7 @@ case ${1:-} in
 *)
     for ((round = 0; round < ${BENCH_ROUNDS:-15}; round++)); do
         # In a new network namespace a socket queues the kernel's default of 10 messages.
-        for program in --logd --busybox; do unshare --pid --fork --mount-proc --net "$0" "$program" "$1" 3>&1; done
+        for program in --logd --busybox; do "${isolated[@]}" "$0" "$program" "$1" 3>&1; done
     done
     ;;
 esac

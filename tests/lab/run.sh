@@ -12,6 +12,8 @@ set -uo pipefail
 repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 # shellcheck source=tests/kit/check.sh
 . "$repo/tests/kit/check.sh"
+# shellcheck source=tests/kit/network.sh
+. "$repo/tests/kit/network.sh"
 # shellcheck source=tests/kit/api-server.sh
 . "$repo/tests/kit/api-server.sh"
 
@@ -533,7 +535,7 @@ down_up() {
 # namespace, not on the host.
 firewall() {
     # shellcheck disable=SC2016 # the variables are the inner shell's
-    LAB_STATE=$checks/firewall unshare --net --mount sh -c '
+    LAB_STATE=$checks/firewall "${own_network[@]}" sh -c '
         mount -t sysfs sysfs /sys && iptables -P FORWARD DROP && before=$(iptables -S FORWARD) || exit
         ended=0
         # Docker may also start later, and flushes the chain.
