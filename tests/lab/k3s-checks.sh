@@ -182,7 +182,10 @@ cgroup_namespace() {
 evacuated() {
     local ended=0
     kill_node
-    told=$(podman run --rm "${all[@]}" "${words[@]}" --entrypoint sh "$image" -c 'node-agent init && node-agent wg0 && node-agent k3s' 2>&1) || ended=$?
+    told=$(podman run --rm "${all[@]}" "${words[@]}" --entrypoint sh "$image" -c '
+        node-agent init &&
+        node-agent wg0 &&
+        node-agent k3s' 2>&1) || ended=$?
     echo "$told"
     [ "$ended" = 78 ] || because "it ended with $ended" || return
     [ "$(grep -c "$refusal" <<<"$told")" = 1 ] || because "there is more than one line" || return

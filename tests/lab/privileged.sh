@@ -116,7 +116,9 @@ cat >"$work/first/init" <<'SH'
 while read -r name; do /bin/busybox insmod "/modules/$name"; done </modules/order
 /bin/busybox mount -t devtmpfs dev /dev
 until [ -b /dev/vda ]; do /bin/busybox sleep 0.1; done
-/bin/busybox mount -t ext4 /dev/vda /new && /bin/busybox umount /dev && exec /bin/busybox switch_root /new /usr/bin/clusteros-init
+/bin/busybox mount -t ext4 /dev/vda /new &&
+    /bin/busybox umount /dev &&
+    exec /bin/busybox switch_root /new /usr/bin/clusteros-init
 SH
 chmod +x "$work/first/init"
 pack "$work/first" >"$work/initramfs.cpio"

@@ -536,10 +536,14 @@ down_up() {
 firewall() {
     # shellcheck disable=SC2016 # the variables are the inner shell's
     LAB_STATE=$checks/firewall "${own_network[@]}" sh -c '
-        mount -t sysfs sysfs /sys && iptables -P FORWARD DROP && before=$(iptables -S FORWARD) || exit
+        mount -t sysfs sysfs /sys || exit
+        iptables -P FORWARD DROP || exit
+        before=$(iptables -S FORWARD) || exit
         ended=0
         # Docker may also start later, and flushes the chain.
-        { "$0" up 2 && iptables -F FORWARD && "$0" status; } || ended=$?
+        "$0" up 2 &&
+            iptables -F FORWARD &&
+            "$0" status || ended=$?
         "$0" down --purge
         [ "$ended" = 0 ] && [ "$(iptables -S FORWARD)" = "$before" ]' "$repo/images/lab.sh"
 }

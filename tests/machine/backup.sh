@@ -73,7 +73,9 @@ prepare_postgres() {
         xargs cp -L -t "$postgresql/host" || return
     cat >"$postgresql/write" <<END
 export PGHOST=/tmp PGUSER=postgres
-mkdir -p ${postgresql%/*} && ln -sfn /var/lib/postgresql $postgresql && cd /var/lib/postgresql
+mkdir -p ${postgresql%/*} &&
+    ln -sfn /var/lib/postgresql $postgresql &&
+    cd /var/lib/postgresql
 load="\$(echo host/ld-linux-*) --library-path \$PWD/host"
 rm -f $postgres_volume/postmaster.pid
 chmod go+x /var/lib/rancher /var/lib/rancher/k3s /var/lib/rancher/k3s/storage
@@ -234,8 +236,11 @@ is_restored() { [ "$(inside node-agent backup status --json | jq -r .restore.sta
 restores_the_machine() {
     local files="$volume/db $postgres_volume/global/pg_control /data/sqlite/write" sums key
     printf 'apiVersion: v1\n' >"$run/files/app.yaml" || return
-    inside sh -c 'mkdir /tmp/c && mount /dev/config /tmp/c && mkdir -p /tmp/c/manifests &&
-        wget -qO /tmp/c/manifests/app.yaml http://10.99.0.254:8001/app.yaml && umount /tmp/c' || return
+    inside sh -c 'mkdir /tmp/c &&
+        mount /dev/config /tmp/c &&
+        mkdir -p /tmp/c/manifests &&
+        wget -qO /tmp/c/manifests/app.yaml http://10.99.0.254:8001/app.yaml &&
+        umount /tmp/c' || return
     inside node-agent backup now || return
     sums=$(inside sh -c "md5sum $files") || return
     key=$(<"$run/disks/cluster.key") || return

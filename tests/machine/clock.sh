@@ -64,7 +64,9 @@ peer_time() { has_followed && soon has_no_warning 1; }
 # The state after a boot from a hardware clock in a time zone east of Greenwich.
 local_time() {
     # shellcheck disable=SC2016 # the guest's shell expands it
-    on_machine 2 sh -c 'initctl stop time && date -s @$(($(date +%s) + 10800)) && hwclock -w -u &&
+    on_machine 2 sh -c 'initctl stop time &&
+        date -s @$(($(date +%s) + 10800)) &&
+        hwclock -w -u &&
         initctl restart wg0 node-agent' || return
     soon on_machine 2 ping -c 1 node1.mesh || return
     on_machine 2 initctl start time || return

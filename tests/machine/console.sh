@@ -54,7 +54,10 @@ page() {
 
     # A problem in the status document reaches the screen and the check.
     # shellcheck disable=SC2016 # the guest's shell expands it
-    inside sh -c 'cd /run/appliance && cp status.json saved && echo "$1" >new && mv new status.json' sh \
+    inside sh -c 'cd /run/appliance &&
+        cp status.json saved &&
+        echo "$1" >new &&
+        mv new status.json' sh \
         '{"problems": [{"subsystem": "login", "severity": "error", "text": "a planted problem"}]}' || return
     displays 'node1 is NOT healthy' || return
     displays 'wrong      a planted problem' || return
@@ -106,7 +109,9 @@ commands() {
     # shellcheck disable=SC2016 # the guest's shell expands it
     inside sh -c 'for name in $(busybox --list); do
         case $(type "$name") in "$name is $name") echo "$name is an applet"; exit 1 ;; esac; done' || return
-    inside sh -c 'truncate -s 8M /run/image && mke2fs -q -t ext4 /run/image && rm /run/image'
+    inside sh -c 'truncate -s 8M /run/image &&
+        mke2fs -q -t ext4 /run/image &&
+        rm /run/image'
 }
 
 # `prints TEXT COMMAND` checks that the shell command prints TEXT on the machine.

@@ -30,7 +30,12 @@ takes_no_writes() { [[ $(inside touch "$1/file") == *'Read-only file system'* ]]
 to_partition() { mcopy -D o -i "$run/disks/node1.img@@513M" - "::$1"; }
 
 on_partition() {
-    inside sh -c "mount -t vfat /dev/config /media && cd /media && $1; cd / && umount /media && initctl reload"
+    inside sh -c "mount -t vfat /dev/config /media &&
+        cd /media &&
+        $1
+        cd / &&
+        umount /media &&
+        initctl reload"
 }
 
 start() {

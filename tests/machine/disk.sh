@@ -129,7 +129,8 @@ refusals() {
     inside wget -q -O /var/good "$url" || return
     # Three bad upgrade files are made: one with changed bytes in the image, one without a header, and one with a
     # changed header.
-    inside sh -c 'cp /var/good /var/changed && printf modified | dd of=/var/changed bs=1 seek=9000000 conv=notrunc &&
+    inside sh -c 'cp /var/good /var/changed &&
+        printf modified | dd of=/var/changed bs=1 seek=9000000 conv=notrunc &&
         tail -n +7 /var/good >/var/unsigned &&
         sed "s/^version .*/version 9.9.9/" /var/good | head -c 9999 >/var/newer' || return
     refuses_file /var/changed 'not what was signed' || return
@@ -160,8 +161,10 @@ fits_k3s() {
     local said
     said=$(inside node-agent k3s --check) || because "k3s would not start: $said" || return
     # A pod needs pivot_root, which fails in an initramfs.
-    inside unshare -m sh -c \
-        'mkdir /run/pod && mount -t tmpfs pod /run/pod && mkdir /run/pod/old && pivot_root /run/pod /run/pod/old' ||
+    inside unshare -m sh -c 'mkdir /run/pod &&
+        mount -t tmpfs pod /run/pod &&
+        mkdir /run/pod/old &&
+        pivot_root /run/pod /run/pod/old' ||
         because "no pod can start there"
 }
 

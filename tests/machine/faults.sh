@@ -109,7 +109,10 @@ failing() {
 # Hangs PID 1 by freezing its cgroup, since PID 1 ignores SIGSTOP. The machine must reboot, which also repairs the file
 # system error of the previous check.
 frozen() {
-    inside sh -c 'cd /sys/fs/cgroup && mkdir frozen && echo 1 >frozen/cgroup.procs && echo 1 >frozen/cgroup.freeze' || return
+    inside sh -c 'cd /sys/fs/cgroup &&
+        mkdir frozen &&
+        echo 1 >frozen/cgroup.procs &&
+        echo 1 >frozen/cgroup.freeze' || return
     within "$generous" has_started 2 || because "the machine does not restart" || return
     within "$generous" is_healthy || return
     same_node
@@ -176,7 +179,10 @@ hang() {
     # With this option SeaBIOS writes to the serial port.
     export APPLIANCE_RUN=$run/hang APPLIANCE_QEMU='-machine graphics=off'
     start || return
-    inside sh -c 'cd /var/lib/cluster-os && rm name && mkfifo name; initctl reboot >/dev/null &' || return
+    inside sh -c 'cd /var/lib/cluster-os &&
+        rm name &&
+        mkfifo name
+        initctl reboot >/dev/null &' || return
     within "$very_generous" shows 'the boot has made no progress' || because "it hangs for ever" || return
     within "$generous" has_loaded 3 || because "the machine does not restart"
 }

@@ -77,7 +77,9 @@ finds_the_serial_number() {
 }
 
 edits_the_partition() {
-    output_of 1 'mount -t vfat /dev/config /media && echo "firewall: {allow: [22, 8080]}" >>/media/node.yaml && umount /media' </dev/null || return
+    output_of 1 'mount -t vfat /dev/config /media &&
+        echo "firewall: {allow: [22, 8080]}" >>/media/node.yaml &&
+        umount /media' </dev/null || return
     has "$(inside env EDITOR=true node-agent config edit --timeout 10)" 8080 'on trial' || return
     awaits 1 'was rolled back' 'node-agent status' || return
     [[ $(own_file 1) != *8080* ]] || because "the next boot has the edit that was not confirmed" || return

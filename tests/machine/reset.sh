@@ -28,7 +28,9 @@ reset() {
 asks_first() {
     local said
     APPLIANCE_CONFIG=$'  bootstrap: true\nlogin:\n'"  password_hash: $(openssl passwd -6 'a password')" appliance 1 || return
-    inside sh -c "mkdir -p $volume && touch $state/installed && node-agent keys rotate" || return
+    inside sh -c "mkdir -p $volume &&
+        touch $state/installed &&
+        node-agent keys rotate" || return
     ! said=$(inside sh -c 'node-agent reset 2>&1') &&
         [[ $said == *"your files in /root"*"${volume##*/}"*--yes* ]] ||
         because "it says: $said" || return

@@ -82,7 +82,10 @@ menu() {
 refuses_later_key() { has "$(inside node-agent rollback)" "$old refuses node.yaml" kernel_arguments; }
 # `in_units COMMAND` changes units.d of the partition config.
 in_units() {
-    inside sh -c "mount -t vfat /dev/config /media && (cd /media/units.d && $1) && umount /media && initctl reload"
+    inside sh -c "mount -t vfat /dev/config /media &&
+        (cd /media/units.d && $1) &&
+        umount /media &&
+        initctl reload"
 }
 
 # No image of 0.1.0 has the unit ssd-trim.

@@ -95,7 +95,9 @@ drops_the_old_key() {
 give_the_key() { read_guide channel 'Make a channel' && type_own upgrade.pub in_lan; }
 # `on_partition SCRIPT` runs SCRIPT in the partition config.
 on_partition() {
-    inside sh -c "mount -t vfat /dev/config /media && trap 'umount /media' EXIT && (cd /media && $1)"
+    inside sh -c "mount -t vfat /dev/config /media &&
+        trap 'umount /media' EXIT &&
+        (cd /media && $1)"
 }
 
 a_failed_write_is_reported() {
@@ -196,7 +198,9 @@ accepts_a_failing_image() {
     # shellcheck disable=SC2016 # the backquotes are Markdown
     baseline=$(grep -oP 'although a check fails, delete `\K[^`]+' "$repo/src/docs/reference/upgrade.md") || return
     on_partition 'printf "%s\n" [unit.vault] "type = \"oneshot\"" "exec = [\"cat\", \"/run/unsealed\"]" >units.d/vault.toml' || return
-    inside sh -c 'touch /run/unsealed && initctl reload && initctl start vault --wait' || return
+    inside sh -c 'touch /run/unsealed &&
+        initctl reload &&
+        initctl start vault --wait' || return
 
     in_lan scp new.upgrade root@10.99.0.1:/var/ </dev/null || return
     read_guide upgrade 'Upgrade machines' || return
