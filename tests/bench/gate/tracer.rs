@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, mpsc};
-use std::time::Duration;
 
 use nix::errno::Errno;
 use nix::libc;
@@ -10,9 +9,6 @@ use nix::sys::ptrace::{self, Options};
 use nix::sys::signal::{Signal, kill};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::Pid;
-
-/// The timeout for the process to stop.
-const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The number of calls so far, by system call number.
 type Calls = Arc<Mutex<BTreeMap<i64, u64>>>;
@@ -61,7 +57,7 @@ impl Tracer {
 
     /// Stops the process. Returns whether it has stopped.
     pub fn stop(&self) -> bool {
-        kill(self.pid, Signal::SIGSTOP).is_ok() && self.stop_notices.recv_timeout(STOP_TIMEOUT).is_ok()
+        kill(self.pid, Signal::SIGSTOP).is_ok() && self.stop_notices.recv_timeout(kit::EVENTUALLY).is_ok()
     }
 
     /// Lets the process continue after [`Tracer::stop`], with or without the tracer.

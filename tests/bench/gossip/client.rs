@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
-use std::time::Duration;
 
 use kit::msgpack_value::{Value, split};
 
@@ -19,7 +18,7 @@ impl Client {
     /// Connects and sends the handshake; `None` if there is no answer.
     pub fn connect(rpc: SocketAddr) -> Option<Client> {
         let stream = TcpStream::connect(rpc).ok()?;
-        stream.set_read_timeout(Some(Duration::from_secs(30))).ok()?;
+        stream.set_read_timeout(Some(kit::EVENTUALLY)).ok()?;
         stream.set_nodelay(true).ok()?;
         let mut client = Client { stream, received: Vec::new(), sequence: 0 };
         // msgpack for `{"Version": 1}`.

@@ -11,7 +11,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::time::{ClockId, clock_gettime};
 use nix::unistd::Pid;
 
-/// The timeout of each step.
+/// The timeout of each step. It is short, because some other inits never reach a step, which is a result.
 pub const TIMEOUT: Duration = Duration::from_secs(25);
 
 /// The size of the file of time stamps (`stamps.h`).

@@ -4,7 +4,6 @@
 //! once, and PID 1 must have as many descriptors as before.
 //!
 //! `CHAOS` sets the duration in seconds (30), and `CHAOS_SEED` the random numbers; both are printed.
-//! `CHAOS_TIMEOUT_FACTOR` multiplies the time that the node has to recover.
 //!
 //! With `CHAOS_CLOCK` the wall clock also jumps by up to ten years in either direction. There is no namespace for that
 //! clock, so this needs the machine of `tests/init/chaos/machine.sh`.
@@ -21,15 +20,10 @@ use clusteros_init::sys::signal::{queue, send};
 use clusteros_init::unit::{Operation, Request, UnitId};
 
 use kit::random_source::RandomSource;
-use kit::{Node, Plan, wait_until, within};
+use kit::{EVENTUALLY, Node, Plan, wait_until, within};
 
 /// The time between two disturbances.
 const DISTURBANCE_INTERVAL: Duration = Duration::from_millis(12);
-/// The timeout for the recovery of the node after the last disturbance.
-fn recovery_timeout() -> Duration {
-    let factor = std::env::var("CHAOS_TIMEOUT_FACTOR").ok().and_then(|text| text.parse().ok());
-    Duration::from_secs(120) * factor.unwrap_or(1)
-}
 
 /// The unit table. If `random` is given, the table gets random changes.
 fn table(random: Option<&mut RandomSource>) -> String {
@@ -146,6 +140,7 @@ impl PidsCgroup {
 impl Drop for PidsCgroup {
     fn drop(&mut self) {
         if let Some(directory) = &self.0 {
+            // A cleanup, not a check: after a failure the cgroup may never become empty.
             within(Duration::from_secs(5), || fs::remove_dir(directory).is_ok());
         }
     }
@@ -193,7 +188,7 @@ fn stable_descriptors(node: &Node) -> usize {
         assert!(counts.len() < 30, "descriptors: {counts:?}: {}", open_files(node));
         let generation = read_status(node).generation;
         reload(node, &table(None));
-        wait_until("the table is read again", recovery_timeout(), || read_status(node).generation > generation);
+        wait_until("the table is read again", EVENTUALLY, || read_status(node).generation > generation);
         wait_healthy(node);
         counts.push(min_descriptors(node));
     }
@@ -360,12 +355,12 @@ fn check_healthy(node: &Node) -> Result<(), String> {
 #[track_caller]
 fn wait_healthy(node: &Node) {
     let mut health = Ok(());
-    within(recovery_timeout(), || {
+    within(EVENTUALLY, || {
         health = check_healthy(node);
         health.is_ok()
     });
     if let Err(wrong) = health {
-        panic!("not healthy within {:?}: {wrong}\n{}", recovery_timeout(), tail(node));
+        panic!("not healthy within {EVENTUALLY:?}: {wrong}\n{}", tail(node));
     }
 }
 
@@ -413,10 +408,10 @@ fn nothing_is_lost_in_chaos() {
         let _ = send(pid, libc::SIGCONT);
     }
     reload(&node, &table(None));
-    wait_until("the first table runs again", recovery_timeout(), || read_status(&node).units.len() == 201);
+    wait_until("the first table runs again", EVENTUALLY, || read_status(&node).units.len() == 201);
     let mut health = Ok(());
     let mut last = Instant::now();
-    within(recovery_timeout(), || {
+    within(EVENTUALLY, || {
         // Units that a request has stopped are started again, until they run.
         if last.elapsed() > Duration::from_secs(1) {
             last = Instant::now();
@@ -451,11 +446,11 @@ fn nothing_is_lost_in_chaos() {
         open_files(&node)
     );
     // New orphans appear all the time, so the test waits for a moment without a zombie.
-    wait_until("no zombie is left", recovery_timeout(), || kit::zombies(node.pid) == 0);
+    wait_until("no zombie is left", EVENTUALLY, || kit::zombies(node.pid) == 0);
 
     node.signal(libc::SIGTERM);
     let mut status = None;
-    wait_until("the node ends", Duration::from_secs(60), || {
+    wait_until("the node ends", EVENTUALLY, || {
         status = node.over();
         status.is_some()
     });

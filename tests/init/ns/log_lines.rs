@@ -217,7 +217,12 @@ fn a_fifo_in_place_of_a_log_does_not_block_initctl() {
     nix::unistd::mkfifo(&node.dir.join("log/cluster-os/a.log"), nix::sys::stat::Mode::S_IRWXU).expect("a FIFO");
 
     let mut logs = std::process::Command::new("timeout");
-    logs.arg("60").arg(kit::beside_init("initctl")).args(["logs", "a", "--pid", &node.pid.to_string()]);
+    logs.arg(kit::EVENTUALLY.as_secs().to_string()).arg(kit::beside_init("initctl")).args([
+        "logs",
+        "a",
+        "--pid",
+        &node.pid.to_string(),
+    ]);
     let output = logs.output().expect("initctl");
     assert!(String::from_utf8_lossy(&output.stderr).contains("a has written nothing yet"), "{output:?}");
 }

@@ -357,7 +357,7 @@ fn a_pause_of_pid_1_trips_no_watchdog() {
 
     // The same as a paused container, except that the units keep running. Their messages wait in the socket.
     // PID 1 notices a pause only if it begins in ppoll. Otherwise the test pauses it again.
-    kit::wait_until("PID 1 is paused in ppoll", Duration::from_secs(30), || {
+    kit::wait_until("PID 1 is paused in ppoll", kit::EVENTUALLY, || {
         node.pause();
         let is_waiting = is_stopped_in_ppoll(node.pid);
         if !is_waiting {

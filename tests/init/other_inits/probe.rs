@@ -54,7 +54,8 @@ fn exit_within(node: &mut Node, limit: Duration) -> Option<i32> {
     status
 }
 
-/// The exit status of the node as text, or `**hangs**` after 8 seconds.
+/// The exit status of the node as text, or `**hangs**` after 8 seconds. The limit is short, because a hang is the
+/// expected result for some inits.
 fn exit_as_text(node: &mut Node) -> String {
     exit_within(node, Duration::from_secs(8)).map_or("**hangs**".to_owned(), |status| status.to_string())
 }

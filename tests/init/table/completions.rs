@@ -29,7 +29,7 @@ fn run_in_shell(test: &str, dir: &TempRoot, shell: &[&str], script: &str) -> Opt
         return None;
     }
     let output = Command::new("timeout")
-        .arg("60")
+        .arg(kit::EVENTUALLY.as_secs().to_string())
         .args(shell)
         .arg(script)
         .env("PATH", path)

@@ -28,6 +28,7 @@ impl Client {
     /// Connects and sends the handshake; `None` if there is no answer.
     pub fn connect(rpc: &str) -> Option<Client> {
         let stream = TcpStream::connect(rpc).ok()?;
+        // This limits one poll, which an agent that hangs never answers.
         stream.set_read_timeout(Some(Duration::from_secs(10))).ok()?;
         let mut client = Client { stream };
         client.ask(b"\x82\xa7Command\xa9handshake\xa3Seq\x01\x81\xa7Version\x01", 1)?;

@@ -61,7 +61,7 @@ fn a_node_finds_the_others_of_its_network() {
         let _second = Host::start(&switch, 2, searching, own_bind);
 
         let what = format!("{other} at {other_bind} is found from {own_bind}");
-        // A node that is alone searches again after a minute.
+        // A node that is alone searches again after a minute. With a longer limit, that would hide a lost search.
         wait_until(&what, Duration::from_secs(60), || first.count_members() == 2);
     }
 }

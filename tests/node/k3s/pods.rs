@@ -18,7 +18,7 @@ impl Drop for Trees {
             let name = |line: &str| Some(line.split(':').nth(1)?.strip_prefix("name=")?.to_owned());
             all.lines().filter_map(name).filter(|name| name.starts_with(&self.0)).collect::<Vec<String>>()
         };
-        let gone = kit::within(kit::SOON, || {
+        let gone = kit::within(kit::EVENTUALLY, || {
             for name in remaining() {
                 let script = format!(
                     "mount -t cgroup -o none,name={name} none /mnt && find /mnt -mindepth 1 -depth -type d -exec rmdir {{}} \\; ; umount /mnt"

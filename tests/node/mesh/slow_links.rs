@@ -39,6 +39,7 @@ fn a_link_delays_what_fits_its_queue_and_drops_the_rest() {
     sink.set_read_timeout(Some(EVENTUALLY)).expect("a timeout");
     send();
     next_arrival().expect("the first packet");
+    // From here on, a silence of this length means that the queue is empty.
     sink.set_read_timeout(Some(Duration::from_secs(3))).expect("a timeout");
 
     let link = Link::limit(&near, "wire", UPLINK);

@@ -47,6 +47,7 @@ impl Server {
         let thread = std::thread::spawn(move || {
             while !stop_requested.load(Ordering::Relaxed) {
                 while let Ok((mut stream, _)) = listener.accept() {
+                    // A client that sends nothing must not block the next one.
                     stream.set_read_timeout(Some(Duration::from_secs(5))).expect("a timeout");
                     drop(stream.read(&mut [0; 100]).and_then(|_| stream.write_all(answer.as_bytes())));
                 }
@@ -108,6 +109,7 @@ impl Site {
     fn ask(&self, port: u16) -> Option<String> {
         sleep(PAUSE);
         let mut stream = self.switch.0.enter(|| TcpStream::connect_timeout(&(ADDRESS, port).into(), 5 * PAUSE)).ok()?;
+        // This limits one attempt: the address may move to another node before the answer.
         stream.set_read_timeout(Some(Duration::from_secs(5))).ok()?;
         stream.write_all(&HELLO).ok()?;
         std::io::read_to_string(stream).ok()

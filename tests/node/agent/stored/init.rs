@@ -86,6 +86,8 @@ fn pid_1_can_continue_from_the_snapshot() {
 
 /// `jobd` has no `--root`, so it runs in a user namespace. The test adds a job, which makes `jobd` rewrite its file.
 /// The time of the stored job must stay. That holds even if the job is due, because its run never ends.
+///
+/// unshare(1) creates the network namespace, because `kit::network` needs root.
 #[test]
 fn jobd_keeps_the_time_of_a_job() {
     let unshare = || {
@@ -105,13 +107,14 @@ fn jobd_keeps_the_time_of_a_job() {
     let mounts =
         "mount -t tmpfs run /run && mount --bind var/log /var/log && mount --bind var/lib /var/lib && exec \"$@\"";
     let wait_for_rewrite = "until grep -q ^new /var/lib/cluster-os/jobs; do sleep 0.05; done";
+    let limit = kit::EVENTUALLY.as_secs().to_string();
     for release in Release::since("0.1.0b") {
         let node = release.copy("jobs");
         node.write("snapshot.toml", &(release.text("snapshot.toml") + new_job));
 
         let mut command = unshare();
         command.current_dir(&node.0).args(["sh", "-c", mounts, "sh", INIT, "--mode", "container", "--units"]);
-        command.arg(node.path("snapshot.toml")).args(["--", "timeout", "60", "sh", "-c", wait_for_rewrite]);
+        command.arg(node.path("snapshot.toml")).args(["--", "timeout", &limit, "sh", "-c", wait_for_rewrite]);
         let output = command.output().expect("unshare");
         assert!(output.status.success(), "{output:?}");
 

@@ -21,6 +21,7 @@ pub const ALERT_TIMEOUT: Duration = Duration::from_secs(180);
 #[track_caller]
 fn listen(namespace: &Namespace, port: u16, answer: impl Fn(String, String) -> (u16, Vec<u8>) + Send + 'static) -> u16 {
     let exchange = move |mut client: TcpStream| -> io::Result<()> {
+        // A machine may lose power during its request, and must not block the next client.
         client.set_read_timeout(Some(Duration::from_secs(10)))?;
         let mut reader = BufReader::new(&client);
         let mut head = String::new();
