@@ -1,4 +1,7 @@
 //! Network namespaces, and the veth pairs between them. None has a route out.
+//!
+//! A command that unshare(1) starts in other new namespaces gets its network namespace from that call, unless the test
+//! has to connect that namespace.
 
 use std::fs::File;
 use std::io::{self, ErrorKind};
