@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::process::{Command, Stdio};
 use std::sync::{Arc, mpsc};
 use std::thread;
@@ -11,8 +11,11 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use clusteros_init::upkeep::upgrade::BootEntry;
 use ed25519_dalek::{Signer, SigningKey};
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rcgen::{
+    BasicConstraints, Certificate, CertificateParams, DnType, IsCa, Issuer, KeyPair, PKCS_ECDSA_P256_SHA256, SanType,
+    date_time_ymd,
+};
+use rustls::pki_types::PrivateKeyDer;
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 use sha2::{Digest, Sha256};
 
@@ -269,45 +272,52 @@ fn the_arguments_of_a_download_have_no_password() {
     assert!(arguments.ends_with(&format!("\0upgrade\0http://me@{address}/file\0")), "{arguments}");
 }
 
+fn new_tls_key() -> KeyPair {
+    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).unwrap()
+}
+
+fn certificate_parameters(name: &str) -> CertificateParams {
+    let mut parameters = CertificateParams::default();
+    parameters.distinguished_name.push(DnType::CommonName, name);
+    parameters
+}
+
+/// The certificate as PEM, in lines of 64 characters.
+fn pem(certificate: &Certificate) -> String {
+    let lines: String = certificate.der().chunks(48).map(|bytes| STANDARD.encode(bytes) + "\n").collect();
+    format!("-----BEGIN CERTIFICATE-----\n{lines}-----END CERTIFICATE-----\n")
+}
+
+/// Starts an HTTPS server, and returns its URL with the credentials.
+fn serve_https(certificate: &Certificate, key: &KeyPair) -> String {
+    #[expect(deprecated, reason = "the program has only this provider")]
+    let builder = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+    let builder = builder.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
+    let key = PrivateKeyDer::Pkcs8(key.serialize_der().into());
+    let config = builder.with_single_cert(vec![certificate.der().clone()], key).unwrap();
+
+    format!("https://me:s%2Fcret@127.0.0.1:{}", serve(Some(config)))
+}
+
 #[test]
 fn https_checks_the_certificate_and_names_what_is_wrong_with_it() {
-    if Command::new("openssl").arg("version").output().is_err() {
-        return kit::skip::skip("https_checks_the_certificate", "openssl is not installed");
-    }
-
     let node = machine("https");
-    let openssl = |line: &str| {
-        let output = Command::new("openssl").args(line.split(' ')).current_dir(&node.0).output().unwrap();
-        assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
-    };
-
-    node.write("index", "");
-    node.write(
-        "ca.conf",
-        "[ca]\ndefault_ca=own\n[own]\ndatabase=index\nnew_certs_dir=.\nserial=serial\nrand_serial=yes\ndefault_md=sha256\n\
-         unique_subject=no\ncopy_extensions=copy\npolicy=any\n[any]\ncommonName=supplied\n",
-    );
-
-    let new_key = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes";
-    openssl(&format!("req -x509 {new_key} -keyout ca.key -out ca.pem -subj /CN=ca"));
-    openssl(&format!("req {new_key} -keyout web.key -out request -subj /CN=web -addext subjectAltName=IP:127.0.0.1"));
-
-    let server = |certificate: &str, key: &str| {
-        #[expect(deprecated, reason = "the program has only this provider")]
-        let builder = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
-        let builder = builder.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
-        let chain = vec![CertificateDer::from_pem_file(node.path(certificate)).unwrap()];
-        let config = builder.with_single_cert(chain, PrivateKeyDer::from_pem_file(node.path(key)).unwrap()).unwrap();
-        format!("https://me:s%2Fcret@127.0.0.1:{}", serve(Some(config)))
-    };
+    let ca_key = new_tls_key();
+    let mut ca_parameters = certificate_parameters("ca");
+    ca_parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    let ca = ca_parameters.self_signed(&ca_key).unwrap();
+    node.write("ca.pem", &pem(&ca));
 
     // Starts a server whose certificate is valid between these two years, and returns its URL.
-    let server_valid_in = |from: u32, until: u32| {
-        let dates = format!("-startdate {from}0601000000Z -enddate {until}0601000000Z");
-        openssl(&format!(
-            "ca -batch -notext -config ca.conf -cert ca.pem -keyfile ca.key -in request -out web.pem {dates}"
-        ));
-        server("web.pem", "web.key")
+    let server_valid_in = |from: i32, until: i32| {
+        let mut parameters = certificate_parameters("web");
+        parameters.subject_alt_names.push(SanType::IpAddress(Ipv4Addr::LOCALHOST.into()));
+        parameters.not_before = date_time_ymd(from, 6, 1);
+        parameters.not_after = date_time_ymd(until, 6, 1);
+
+        let key = new_tls_key();
+        let issuer = Issuer::from_params(&ca_parameters, &ca_key);
+        serve_https(&parameters.signed_by(&key, &issuer).unwrap(), &key)
     };
 
     let good = server_valid_in(2000, 2999);
@@ -316,7 +326,7 @@ fn https_checks_the_certificate_and_names_what_is_wrong_with_it() {
         &good,
         "does not know its CA; copy the CA's certificate to /var/lib/cluster-os/upgrade-ca.pem",
     );
-    assert_refused(&node, &server("ca.pem", "ca.key"), "the server's certificate is self-signed");
+    assert_refused(&node, &serve_https(&ca, &ca_key), "the server's certificate is self-signed");
     assert_installed(&node, &format!("{good}/private"), &[("SSL_CERT_FILE", node.path("ca.pem").to_str().unwrap())]);
 
     node.write("etc/ssl/certs/ca-certificates.crt", &node.text("ca.pem"));
