@@ -133,7 +133,7 @@ pub const MORE_SCENARIOS: &[Scenario] = &[
             run.shut_down(RTMIN + 4)
         },
         // In a pid namespace, reboot(2) kills PID 1 by SIGINT for a power-off.
-        statuses: &[130],
+        statuses: &[128 + libc::SIGINT],
         entry: DAMAGED,
         ..Scenario::PLAIN
     },

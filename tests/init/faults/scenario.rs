@@ -391,7 +391,7 @@ pub const SCENARIOS: &[Scenario] = &[
             run.shut_down(RTMIN + 4)
         },
         // In a pid namespace, reboot(2) kills PID 1 by SIGINT for a power-off.
-        statuses: &[130],
+        statuses: &[128 + libc::SIGINT],
         ..Scenario::PLAIN
     },
     Scenario {
@@ -519,7 +519,7 @@ pub const SCENARIOS: &[Scenario] = &[
             run.wait_for_events("deaf", 1)?;
             run.shut_down(libc::SIGTERM)
         },
-        statuses: &[137],
+        statuses: &[128 + libc::SIGKILL],
         ..Scenario::PLAIN
     },
 ];

@@ -27,8 +27,8 @@ fn pid_1_exits_with_the_status_of_the_command() {
     for (arguments, status) in [
         (&["--", "true"][..], 0),
         (&["sh", "-c", "exit 7"], 7),
-        (&["sh", "-c", "kill -9 $$"], 137),
-        (&["sh", "-c", "kill -15 $$"], 143),
+        (&["sh", "-c", "kill -KILL $$"], 128 + libc::SIGKILL),
+        (&["sh", "-c", "kill -TERM $$"], 128 + libc::SIGTERM),
         (&["no-such-program"], 127),
         (&["/no/such/program"], 127),
         (&["/etc/passwd"], 126),
@@ -214,7 +214,7 @@ fn a_term_is_kept_from_the_moment_that_signals_are_blocked() {
         // A mask that begins with `f` has all signals blocked.
         wait_until("signals are blocked", SOON, || node.fact("SigBlk").starts_with('f'));
         node.signal(libc::SIGTERM);
-        assert_eq!(node.end(), 143);
+        assert_eq!(node.end(), 128 + libc::SIGTERM);
     }
 }
 

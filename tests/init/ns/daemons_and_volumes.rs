@@ -20,7 +20,7 @@ use kit::{Plan, SOON, wait_until};
 pub fn daemon(name: &str, before: &str, after: &str, keys: &str) -> String {
     let script = format!(
         "trap 'setsid sh -c \"$0\" \"$0\" $$ & {after}' USR2; [ -z \"$1\" ] || {before}; \
-         echo $$ >@/{name}.pid; [ -z \"$1\" ] || [ {name} != killer ] || kill -9 $1; while :; do sleep 0.05; done"
+         echo $$ >@/{name}.pid; [ -z \"$1\" ] || [ {name} != killer ] || kill -KILL $1; while :; do sleep 0.05; done"
     );
     let exec = ["sh", "-c", "setsid sh -c \"$0\" \"$0\" &", &script];
     format!("[unit.{name}]\nexec = {exec:?}\npid-file = \"@/{name}.pid\"\nreload-signal = \"USR2\"\n{keys}\n")

@@ -97,10 +97,14 @@ fn a_fault_signal_from_another_process_has_no_effect() {
 #[test]
 fn the_signal_selects_power_off_halt_or_reboot() {
     need!(kit::no_namespaces());
-    // In a pid namespace, reboot(2) kills PID 1: by SIGHUP (status 129) for a reboot, and otherwise by SIGINT (130).
-    for (signal, status) in
-        [(libc::SIGPWR, 130), (RTMIN + 4, 130), (RTMIN + 3, 130), (RTMIN + 5, 129), (libc::SIGINT, 129)]
-    {
+    // In a pid namespace, reboot(2) kills PID 1: by SIGHUP for a reboot, and otherwise by SIGINT.
+    for (signal, status) in [
+        (libc::SIGPWR, 128 + libc::SIGINT),
+        (RTMIN + 4, 128 + libc::SIGINT),
+        (RTMIN + 3, 128 + libc::SIGINT),
+        (RTMIN + 5, 128 + libc::SIGHUP),
+        (libc::SIGINT, 128 + libc::SIGHUP),
+    ] {
         let mut node = Plan::new("machine").table(SLEEPER).arguments(&["--mode", "appliance"]).start();
         node.wait_for("events", "up");
 

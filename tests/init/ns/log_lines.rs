@@ -424,7 +424,7 @@ fn o_nonblock_of_another_process_does_not_stay_on_the_output() {
     let dd = ["dd", "if=/dev/null", "oflag=nonblock", "status=none"];
     let record_flags = "flags=$(grep flags /proc/$$/fdinfo/1); echo $flags >> @";
     let table = format!(
-        "[unit.again]\nexec = [\"sh\", \"-c\", \"{record_flags}/again; [ -e @/once ] && exec sleep 1000; touch @/once; {}; kill -9 $$\"]\n\
+        "[unit.again]\nexec = [\"sh\", \"-c\", \"{record_flags}/again; [ -e @/once ] && exec sleep 1000; touch @/once; {}; kill -KILL $$\"]\n\
          [unit.probed]\nready = {{ probe = {dd:?} }}\nexec = [\"sh\", \"-c\", \"until [ -e @/up ]; do sleep 0.01; done; {record_flags}/probed; exec sleep 1000\"]\n",
         dd.join(" ")
     );

@@ -249,7 +249,7 @@ fn a_fault_ends_neither_a_pause_nor_a_shutdown() {
     node.signal(libc::SIGTERM);
     node.wait_for("got", "told");
     crash(&node);
-    assert_eq!(node.end(), 137);
+    assert_eq!(node.end(), 128 + libc::SIGKILL);
 
     // After a fault, PID 1 still knows the exit status of a command whose orphan is still running.
     let orphan = "trap 'echo told >>@/got' TERM; echo up >>@/got; until [ -e @/end ]; do sleep 0.02; done";

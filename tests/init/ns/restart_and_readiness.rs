@@ -46,7 +46,7 @@ fn giving_up_ends_the_container_with_the_status_of_the_unit() {
     // Each row: the unit's script, the arguments of PID 1, the action after giving up, and the exit status of PID 1.
     for (what, arguments, then, status) in [
         ("exit 9", &[][..], "shutdown", 9),
-        ("kill -SEGV $$", &[], "reboot", 139),
+        ("kill -SEGV $$", &[], "reboot", 128 + libc::SIGSEGV),
         ("exit 0", &[], "shutdown", 1),
         ("exit 9", &["--", "sh", "-c", "trap 'exit 5' TERM; while :; do sleep 0.02; done"], "shutdown", 9),
     ] {

@@ -208,5 +208,5 @@ fn a_fault_is_survived_without_execveat() {
     node.signal(RTMAX);
     node.wait_for("out", "went on as version");
     node.signal(libc::SIGTERM);
-    assert_eq!(node.end(), 143);
+    assert_eq!(node.end(), 128 + libc::SIGTERM);
 }

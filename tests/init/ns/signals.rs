@@ -165,8 +165,8 @@ fn check_modes(modes: [Mode; 2]) {
                     let status = match inside {
                         "Exit" => 0,
                         // In a pid namespace, reboot(2) kills PID 1 by SIGHUP for a reboot, and by SIGINT otherwise.
-                        "Reboot" => 129,
-                        _ => 130,
+                        "Reboot" => 128 + libc::SIGHUP,
+                        _ => 128 + libc::SIGINT,
                     };
                     assert_eq!(separate.node.end(), status, "{what}\n{}", separate.node.read("out"));
                     continue;

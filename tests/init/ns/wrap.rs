@@ -139,7 +139,7 @@ fn exit_statuses_are_mapped() {
         (&["-e", "7", "-e3"], "exit 3", 0),
         (&["-e", "7"], "exit 8", 8),
         (&["-e143"], "kill -TERM $$", 0),
-        (&["-e", "143"], "kill -HUP $$", 129),
+        (&["-e", "143"], "kill -HUP $$", 128 + libc::SIGHUP),
     ] {
         let arguments = [options, &["sh", "-c", script]].concat();
         assert_eq!(Plan::new("status").arguments(&arguments).start().end(), status, "{options:?} {script}");
@@ -160,7 +160,7 @@ fn kill_after_kills_a_command_that_ignores_term() {
 
     // Each row: the options, the command's script, and the exit status of PID 1.
     for (options, script, status) in [
-        (&["--kill-after", "300ms"][..], deaf, 137),
+        (&["--kill-after", "300ms"][..], deaf, 128 + libc::SIGKILL),
         (&["-e137", "-c", "--kill-after=300ms"], deaf, 0),
         (&["-rTERM:INT", "--kill-after", "20s"], polite, 7),
     ] {
@@ -214,7 +214,7 @@ fn the_server_of_a_killed_shell_still_gets_its_grace() {
     let mut node = Plan::new("killed-shell").arguments(&arguments).start();
     node.wait_for("got", "up");
     node.signal(libc::SIGTERM);
-    assert_eq!(node.end(), 137);
+    assert_eq!(node.end(), 128 + libc::SIGKILL);
     assert_eq!(node.read("bye"), "bye\n", "{}", node.read("out"));
 }
 
@@ -398,7 +398,7 @@ fn a_term_is_not_lost_while_the_command_is_made() {
         }
         node.signal(libc::SIGTERM);
 
-        assert_eq!(node.end(), 143, "after {pause:?}");
+        assert_eq!(node.end(), 128 + libc::SIGTERM, "after {pause:?}");
     }
 }
 

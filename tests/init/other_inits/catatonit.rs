@@ -21,7 +21,7 @@ pub const SUITE: Suite = Suite {
         Case {
             name: "the command's exit status, 127 among them, and its signal",
             script: r#"
-for n in 0 1 127 255; do $init -- sh -c "exit $n"; echo -n "$? "; done; $init -- sh -c 'kill -9 $$'; echo $?"#,
+for n in 0 1 127 255; do $init -- sh -c "exit $n"; echo -n "$? "; done; $init -- sh -c 'kill -KILL $$'; echo $?"#,
             expected: "0 1 127 255 137",
         },
         Case {
@@ -45,7 +45,7 @@ for variant in "" -g; do f=a$variant
         Case {
             name: "the signals of job control are not passed on",
             script: r#"
-$init -- bash ears a & hears a ready; kill -20 $!; kill -21 $!; kill -22 $!; kill -28 $!; hears a 28; cat a"#,
+$init -- bash ears a & hears a ready; kill -TSTP $!; kill -TTIN $!; kill -TTOU $!; kill -28 $!; hears a 28; cat a"#,
             expected: "ready\n28",
         },
         Case {
@@ -76,8 +76,8 @@ LISTEN_PID=99 $init -- sh -c 'echo $LISTEN_PID'"#,
         Case {
             name: "-P waits for INT or TERM",
             script: r#"
-for s in 15 2; do unshare --pid --fork --kill-child $init -P & await '[ "$(child $!)" ]'; first=$(child $!); await '[ /proc/$first/exe -ef $init ] && grep -q "^SigBlk:.*[^0]$" /proc/$first/status'
-    kill -1 "$first"; kill -$s "$first"; wait $!; echo $?; done"#,
+for s in TERM INT; do unshare --pid --fork --kill-child $init -P & await '[ "$(child $!)" ]'; first=$(child $!); await '[ /proc/$first/exe -ef $init ] && grep -q "^SigBlk:.*[^0]$" /proc/$first/status'
+    kill -HUP "$first"; kill -$s "$first"; wait $!; echo $?; done"#,
             expected: "0\n0",
         },
         Case {

@@ -68,7 +68,7 @@ fn exit_status(peer: &Peer, argv: &[&str]) -> String {
 
 /// The exit status of the init if its command exits with 7, and if SIGKILL kills the command.
 fn statuses(peer: &Peer) -> String {
-    format!("{}; {}", exit_status(peer, &["sh", "-c", "exit 7"]), exit_status(peer, &["sh", "-c", "kill -9 $$"]))
+    format!("{}; {}", exit_status(peer, &["sh", "-c", "exit 7"]), exit_status(peer, &["sh", "-c", "kill -KILL $$"]))
 }
 
 /// The exit status of the init for four programs that cannot be executed.

@@ -74,7 +74,7 @@ env --ignore-signal=TTOU,SEGV,INT --block-signal=TTIN,ILL,TERM $init -s -- cat /
         Case {
             name: "with -p a signal comes when the parent ends",
             script: r#"
-bash -c "$init -s -p SIGUSR1 -- bash ears a & wait" & hears a ready; kill -9 $!; hears a 10; cat a"#,
+bash -c "$init -s -p SIGUSR1 -- bash ears a & wait" & hears a ready; kill -KILL $!; hears a 10; cat a"#,
             expected: "ready\n10",
         },
         Case { name: "the version", script: "$init --version | cut -c1-13; echo $?", expected: "tini version \n0" },

@@ -248,7 +248,7 @@ fn clear_removes_the_leftovers_of_a_crash_unless_a_pod_runs() {
         root = sandbox.root.display()
     );
     // The wrapper kills the shim when the command exits.
-    sandbox.wrapper = "sh -c '\"$@\"; status=$?; kill -9 $(cat shim); exit $status' sh".to_owned();
+    sandbox.wrapper = "sh -c '\"$@\"; status=$?; kill -KILL $(cat shim); exit $status' sh".to_owned();
     sandbox.before.push_str(&format!("cd {} && echo $! >shim\n", sandbox.root.display()));
 
     let result = sandbox.run(&["k3s", "--clear"]);
