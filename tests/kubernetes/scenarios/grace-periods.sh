@@ -81,8 +81,9 @@ workloads() {
 # separate the pods of one finding, and spaces separate the findings.
 reports() {
     local said
-    said=$(on "$1" node-agent status --json | jq -r --arg key "$2" '[.findings[]? |
-        select(.kind == "pod_stop" and (.key | endswith($key))) | [.text | scan("default/([a-z0-9-]+)")[]] | join(",")] | join(" ")')
+    said=$(jq -nr --arg key "$2" '[input.findings[]? |
+        select(.kind == "pod_stop" and (.key | endswith($key))) | [.text | scan("default/([a-z0-9-]+)")[]] | join(",")] | join(" ")' \
+        <<<"$(on "$1" node-agent status --json)") || return
     [ "$said" = "$3" ] || because "node$1 names '$said' for $2, not '$3'" || return
     if [ -n "$said" ]; then
         echo pod_stop >>"${SEEN_FINDINGS:-/dev/null}"
