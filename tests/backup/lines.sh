@@ -7,9 +7,6 @@ set -uo pipefail
 . "$(dirname "${BASH_SOURCE[0]}")/node.sh"
 watch_restic
 
-# `night TEXT` writes TEXT into the volume, and makes a backup.
-night() { put "$photos" "$1" && agent backup now; }
-
 # `volume_has TEXT [OPTION...]` deletes the volume's file, and checks that a restore with these options brings TEXT.
 volume_has() {
     rm "$photos/file" || return

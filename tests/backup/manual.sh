@@ -19,8 +19,6 @@ on_node() { PATH=$work/node-path:$PATH "$@"; }
 
 with_repository() { RESTIC_REPOSITORY=$to/n1 RESTIC_PASSWORD=$password RESTIC_CACHE_DIR=cache "$@"; }
 
-# `night TEXT` writes TEXT into the volume, and makes a backup.
-night() { put "$photos" "$1" && agent backup now; }
 files_of_the_server() { find server/n1 -type f -exec md5sum {} + | sort; }
 
 turn_backups_on() {

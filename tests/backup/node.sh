@@ -88,6 +88,8 @@ starts() { agent init && agent backup scheduled; }
 # `put DIRECTORY TEXT` writes the file of that directory, and `has_contents DIRECTORY TEXT` checks it.
 put() { mkdir -p "$1" && echo "$2" >"$1/file"; }
 has_contents() { [ "$(cat "$1/file")" = "$2" ] || because "$1 has '$(cat "$1/file")', and not '$2'"; }
+# `night TEXT` writes TEXT into the volume, and makes a backup.
+night() { put "$photos" "$1" && agent backup now; }
 node_id() { agent info | awk '$1 $2 == "nodeid" { print $3 }'; }
 
 # `computer NAME [SIZE]` gives the next commands the disk of that computer. A new one is empty.

@@ -46,3 +46,9 @@ init_of() { pgrep -x 'systemd|clusteros-init' -P "$(<"$scratch/$1.pid")"; }
 
 # `on_host NAME COMMAND...` runs COMMAND as root on that host.
 on_host() { nsenter --target "$(init_of "$1")" --all --wdns=/root env -i HOME=/root PATH=/usr/sbin:/usr/bin "${@:2}"; }
+
+# `ping_replies FILE` prints the number of replies in that output of ping.
+ping_replies() { grep -c 'bytes from' "$1"; }
+
+# `has_more_replies FILE COUNT` succeeds if there are more than COUNT.
+has_more_replies() { [ "$(ping_replies "$1")" -gt "$2" ]; }

@@ -152,6 +152,9 @@ eventually() {
 
 mesh_address() { on "$1" ip -4 -o address show wg0 | sed 's,.* inet \([^/]*\)/.*,\1,'; }
 
+# `holds_address K ADDRESS` succeeds if an interface of node K has that address.
+holds_address() { [ -n "$(in_network_of "$1" ip -o address show to "$2")" ]; }
+
 # `is_ready K` succeeds if Kubernetes reports node K as Ready.
 is_ready() { [ "$(kube get node "node$1" -o 'jsonpath={.status.conditions[?(@.type=="Ready")].status}')" = True ]; }
 

@@ -25,7 +25,6 @@ fail() { echo "not ok: $*" && exit 1; }
 # Prints the milliseconds since the boot.
 now() { awk '{ printf "%.0f\n", $1 * 1000 }' /proc/uptime; }
 others() { seq 4 | grep -vx "$1"; }
-holds() { [ -n "$(in_network_of "$1" ip -o address show to "$address")" ]; }
 serves() { ip netns exec "$client" timeout 2 busybox wget -q -O /dev/null "http://${LAB_NET%.*}.1$1/" 2>/dev/null; }
 
 # --- the client ----------------------------------------------------------------------------------------------------
@@ -97,7 +96,7 @@ move_replicas() {
 move_address() {
     local k marker=/run/cluster-os/virtual-ip-handover
     for k in $(others "$1"); do on "$k" touch "$marker"; done
-    eventually "$generous" holds "$1" || return
+    eventually "$generous" holds_address "$1" "$address" || return
     for k in $(others "$1"); do on "$k" rm -f "$marker"; done
 }
 
@@ -178,7 +177,7 @@ drain() {
     prepare 4
     at=$(now)
     on 4 initctl stop --wait=150 k3s-node >/dev/null || fail "unable to drain node4"
-    ! holds 4 || fail "node4 is drained, and holds the address"
+    ! holds_address 4 "$address" || fail "node4 is drained, and holds the address"
     {
         on 4 initctl start k3s-node >/dev/null &&
             eventually "$generous" is_steady 3 "$(now)"

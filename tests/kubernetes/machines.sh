@@ -43,6 +43,9 @@ baseline() { jq -e "$2" "$LAB_STATE/node$1/lib/trial.json"; }
 # `has_booted K VERSIONS` succeeds if the last boots of node K were of these images.
 has_booted() { [[ $(xargs <"$LAB_STATE/node$1/over/upper/esp/boots") == *"$2" ]]; }
 
+# `has_exited PID` succeeds if that process of the host is gone.
+has_exited() { [ ! -e "/proc/$1" ]; }
+
 # `powered COMMAND...` starts each machine whose PID 1 has exited for a reboot, and runs COMMAND.
 powered() {
     local k

@@ -100,8 +100,6 @@ runs_new_wireguard() {
 }
 
 # ping numbers its packets from 0, so without loss each reply has the number of the replies before it.
-answers() { grep -c 'bytes from' "$scratch/pings"; }
-has_more_answers() { [ "$(answers)" -gt "$1" ]; }
 loses_no_ping() { awk -F 'seq=' '/bytes from/ && $2 + 0 != count++ { exit 1 }' "$scratch/pings"; }
 
 upgrade() {
@@ -110,7 +108,7 @@ upgrade() {
     copy_tarball || return
     before=$(lasting_pids)
     on_host node1 ping -i 0.1 node2.mesh >"$scratch/pings" 2>&1 &
-    within "$generous" has_more_answers 0 || because "node2 does not answer" || return
+    within "$generous" has_more_replies "$scratch/pings" 0 || because "node2 does not answer" || return
 
     read_guide reference/upgrade 'In place, without restarting services'
     follow 'tar x' in_node2 || return
@@ -127,7 +125,8 @@ upgrade() {
     connect || return
     [ "$(lasting_pids)" = "$before" ] || because "the pids $before have become $(lasting_pids)" || return
     # The wait ends before WireGuard would renew a lost session.
-    within 30 has_more_answers "$(answers)" || because "node2 no longer answers" || return
+    within 30 has_more_replies "$scratch/pings" "$(ping_replies "$scratch/pings")" ||
+        because "node2 no longer answers" || return
     loses_no_ping || because "the tunnel has lost packets" || return
 
     follow 'restart wg0' in_node2 || return

@@ -130,25 +130,23 @@ become_a_cluster() {
 }
 # Prints the pid of the userspace WireGuard process on machine b, or 0 if b uses the kernel's WireGuard.
 wireguard_pid() { on_host b systemctl show --property MainPID --value clusteros-wg0; }
-answers() { grep -c 'bytes from' "$scratch/a/root/pings"; }
-more_answers() { [ "$(answers)" -gt "$1" ]; }
 keep_the_tunnels() {
-    local before ping status=0 last
+    local before ping status=0 last pings=$scratch/a/root/pings
     before=$(wireguard_pid) || return
     ping=$(on_host a sh -c 'ping -i 0.1 b.mesh >/root/pings 2>&1 & echo $!')
     # Waits for the first replies, upgrades b, and waits for one more reply. The waits from here on end before WireGuard
     # would renew a lost session.
     {
-        within "$generous" more_answers 2 &&
+        within "$generous" has_more_replies "$pings" 2 &&
             install_node b &&
             within "$generous" healthy b &&
-            within 10 more_answers "$(answers)"
+            within 10 has_more_replies "$pings" "$(ping_replies "$pings")"
     } || status=1
     on_host a sh -c "kill $ping"
     [ "$status" = 0 ] || because "the node is not back after an upgrade: $(on_host b node-agent status)" || return
     # ping numbers its packets from 1, so without loss the last sequence number equals the number of replies.
-    last=$(sed -n 's/.*icmp_seq=\([0-9]*\).*/\1/p' "$scratch/a/root/pings" | tail -n 1)
-    [ "$(answers)" = "$last" ] || because "an upgrade lost $((last - $(answers))) of $last pings" || return
+    last=$(sed -n 's/.*icmp_seq=\([0-9]*\).*/\1/p' "$pings" | tail -n 1)
+    [ "$(ping_replies "$pings")" = "$last" ] || because "an upgrade lost $((last - $(ping_replies "$pings"))) of $last pings" || return
     [ "$(wireguard_pid)" = "$before" ] || because "an upgrade ended wg0" || return
     within 60 reach || because "the nodes do not reach each other after an upgrade: $(on_host b node-agent status)"
 }

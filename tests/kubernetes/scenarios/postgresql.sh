@@ -50,7 +50,6 @@ slow_transaction() {
     } | sql >"$checks/slow" && cat "$checks/slow" >>"$committed"
 }
 
-has_exited() { [ ! -e "/proc/$1" ]; }
 has_more_rows() { [ "$(wc -l <"$committed")" -gt "$1" ]; }
 
 reboot_node2() { on 2 initctl reboot; }

@@ -6,8 +6,6 @@
 virtual_ip=${LAB_NET%.*}.50 said=$LAB_STATE/node3/remove.said
 record=(configmap clusteros-removals --namespace=kube-system)
 
-holds() { [ -n "$(in_network_of "$1" ip -o address show to "$virtual_ip")" ]; }
-
 cordon_is() {
     local unschedulable
     unschedulable=$(kube get node node2 -o 'jsonpath={.spec.unschedulable}') || return
@@ -57,7 +55,7 @@ END
     set_virtual_ip 3 || return
     web_up web 3 || return
     kube rollout status statefulset/db --timeout=120s || return
-    holds 2
+    holds_address 2 "$virtual_ip"
 }
 
 a_terminal_is_asked_first() {
@@ -72,8 +70,8 @@ the_address_moves_before_the_drain() {
     on 3 node-agent remove node2 >"$said" 2>&1 &
     # The waits in this file are shorter than the five minutes after which the server would check anyway.
     eventually 120 cordon_is true || because "it said: $(cat "$said")" || return
-    holds 3 &&
-        ! holds 2 ||
+    holds_address 3 "$virtual_ip" &&
+        ! holds_address 2 "$virtual_ip" ||
         because "node2 is cordoned, and holds the address" || return
     grep 'will be lost: db, claimed by default/data-db-0, in /var/lib/rancher/db' "$said"
 }

@@ -8,8 +8,6 @@
 # shellcheck source=tests/kubernetes/machines.sh
 . "$bed_sources/machines.sh"
 
-has_exited() { [ ! -e "/proc/$1" ]; }
-
 # `rollout ARGUMENT...` runs `upgrade --all` on node3.
 rollout() {
     local command
