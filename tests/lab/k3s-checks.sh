@@ -211,7 +211,8 @@ node_name() {
 node_password() {
     local agent_dir ended=0
     agent_dir=/var/lib/containers/storage/volumes/node1-var/_data/lib/rancher/k3s/agent
-    mkdir -p "$agent_dir" && touch "$agent_dir/client-kubelet.crt"
+    mkdir -p "$agent_dir" || return
+    touch "$agent_dir/client-kubelet.crt" || return
     # The earlier starts have kept a password in the volume.
     rm -f "$agent_dir/../node/password"
     refused node-password "${all[@]}" &&

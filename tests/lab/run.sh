@@ -483,9 +483,9 @@ belongings() {
         pid=$(pid1 "$(basename "${dir%/}" | tr -dc 0-9)") || continue
         parent=$(awk '/^PPid/ { print $2 }' "/proc/$pid/status")
         for namespace in "/proc/$pid/ns"/{pid,mnt,uts,ipc}; do
-            exec {fd}<"$namespace" &&
-                held+=("$fd") &&
-                readlink "$namespace"
+            exec {fd}<"$namespace" || return
+            held+=("$fd")
+            readlink "$namespace" || return
         done
         # The network namespace is not held open, because `lab down` waits for its end. A veth vanishes with it, and so
         # shows that it has ended.
@@ -641,7 +641,7 @@ killed_k3s() {
     # pidof may also find k3s under the name containerd, so its pid is filtered out.
     containerd=$(lab exec "$2" pidof containerd | tr ' ' '\n' | grep -vx "$pid") ||
         because "k3s on node$2 has no containerd" || return
-    lab exec "$2" kill -9 "$pid"
+    lab exec "$2" kill -9 "$pid" || return
     within "$generous" is_back "$2" k3s "$pid" || because "k3s on node$2 is not back: $(unit "$2" k3s state)" || return
     lab exec "$2" test ! -d "/proc/$containerd" || because "the containerd of a killed k3s still runs on node$2"
 }

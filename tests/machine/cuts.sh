@@ -21,7 +21,7 @@ echo "SEED=$seed"
 is_whole() {
     local copy=$run/copy
     cp --sparse=always "$run/disks/node1.img" "$copy" || return
-    dd if="$copy" of="$run/esp" bs=1M skip=1 count=512 conv=sparse status=none
+    dd if="$copy" of="$run/esp" bs=1M skip=1 count=512 conv=sparse status=none || return
     fsck.fat -n "$run/esp" | tee "$run/said" || true
     grep -q ' files, .* clusters$' "$run/said" || because "the boot partition cannot be read" || return
     ! grep -iE 'share|circular|truncat|invalid|bad |beyond|corrupt|delet|dupl' "$run/said" | grep -v 'Dirty bit' ||

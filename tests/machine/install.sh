@@ -78,9 +78,7 @@ login() {
 # `refuses_install ARGUMENT...` prints the refusal of `node-agent install`. It fails if the command succeeds.
 refuses_install() {
     local said
-    said=$(inside node-agent install "$@" 2>&1) &&
-        because "it takes ${1##*/}" &&
-        return 1
+    ! said=$(inside node-agent install "$@" 2>&1) || because "it takes ${1##*/}" || return
     echo "$said"
 }
 install() {

@@ -63,7 +63,8 @@ binaries() {
 }
 # `image_has K3S` checks that the container image gets the list, and with --k3s K3S the default's binary.
 image_has() {
-    mkdir programs && for program in clusteros-init logd initctl gossipd node-agent; do cp /bin/true "programs/$program"; done
+    mkdir programs || return
+    for program in clusteros-init logd initctl gossipd node-agent; do cp /bin/true "programs/$program"; done
     LAB_BIN=$scratch/programs images/build --context --k3s "$1" || return
     cmp first.json target/images/context/*/k3s/usr/share/cluster-os/k3s-releases.json || return
     [ "$(sh target/images/context/*/k3s/usr/local/bin/k3s --version)" = 'k3s version v1.36.2+k3s1' ]

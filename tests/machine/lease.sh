@@ -50,8 +50,8 @@ router() {
     local network=$1
     shift
     stop_router
-    ip -4 -n router address flush dev lan &&
-        ip -n router address add "$network.1/24" dev lan
+    ip -4 -n router address flush dev lan || return
+    ip -n router address add "$network.1/24" dev lan || return
     ip netns exec router dnsmasq --keep-in-foreground --conf-file=/dev/null --port=0 --interface=lan --bind-interfaces --user= \
         --no-ping --dhcp-authoritative --leasefile-ro --pid-file= --dhcp-range="$network.20,$network.${last:-20},1h" \
         --dhcp-option="option:dns-server,$network.1" "$@" &
@@ -208,8 +208,8 @@ advertisements() {
     stop_router
     end_jobs "$daemon"
     daemon=
-    jq --argjson at "$(($(cut -d . -f 1 /proc/uptime) + 3))" '.advertised[].expires = $at' $root/run/cluster-os/network.json >/run/state &&
-        cp /run/state $root/run/cluster-os/network.json
+    jq --argjson at "$(($(cut -d . -f 1 /proc/uptime) + 3))" '.advertised[].expires = $at' $root/run/cluster-os/network.json >/run/state || return
+    cp /run/state $root/run/cluster-os/network.json || return
     unit ''
 
     soon resolves '' || return

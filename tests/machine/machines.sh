@@ -116,7 +116,7 @@ power_off() {
     if [ -n "${powering:-}" ]; then
         kill "$powering" 2>/dev/null || true
     fi
-    appliance stop
+    appliance stop || return
     if [ -n "${powering:-}" ]; then
         wait "$powering" || true
     fi

@@ -38,7 +38,7 @@ boot() {
         fi
         qemu+=" -device virtio-blk-pci,drive=d$name,serial=$name"
     done
-    APPLIANCE_QEMU=$qemu power_on
+    APPLIANCE_QEMU=$qemu power_on || return
     within "$generous" has_started 1 || because "the machine does not boot"
 }
 

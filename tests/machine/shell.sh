@@ -25,8 +25,9 @@ has_no_edit() { ! status_has 'a reboot forgets'; }
 warns_of_edits() {
     local said copy=/etc/cluster-os/node.yaml unit=/etc/cluster-os/units.d/edit.toml
     within "$generous" has_no_edit || because "it warns without an edit: $(inside node-agent status)" || return
+    mkfifo "$run/typed" || return
     # The input stays open, because its end would hang up the terminal.
-    mkfifo "$run/typed" && said=$(
+    said=$(
         exec <>"$run/typed"
         printf '%s\n' passwd "cp $copy /run/copy; echo 'networking: {hosts: false}' >>$copy; : >$unit" exit >&0
         with_key openssh-key -tt
