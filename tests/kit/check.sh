@@ -20,27 +20,28 @@ first_directory=$PWD
 
 # `check NAME FUNCTION [ARG...]` runs FUNCTION, counts the result, and prints `ok NAME (seconds)` or `not ok NAME: why`.
 #
-# The check also fails if one of its lines fails outside of a condition. Where that is expected, write `|| true` or
-# `|| status=$?`. Such a line does not end FUNCTION.
+# The check also fails if a line fails outside of a condition, in any function or subshell. Where that is expected, write
+# `|| true` or `|| status=$?`. Such a line does not end its function.
 check() {
     local name=$1 began=$EPOCHREALTIME check_status
+    # What an earlier check has left in the background goes on writing to the file of that check.
+    local failed_lines=$checks/failed-lines-$began
     shift
     # shellcheck disable=SC2053 # CHECKS is a glob pattern
     [[ $name == ${CHECKS:-*} ]] || return 0
-    why='' failed_lines=()
+    why=''
     : >"$checks/timeouts"
-    # The call depth of the check's own lines.
-    echo $((${#FUNCNAME[@]} + 2)) >"$checks/depth"
+    : >"$failed_lines"
 
     run_traced "$@" >"$checks/output" 2>&1
 
     if [ "$check_status" != 0 ]; then
         failed=$((failed + 1))
         explain_failure "$name"
-    elif [ "${#failed_lines[@]}" != 0 ]; then
+    elif [ -s "$failed_lines" ]; then
         failed_midway=$((failed_midway + 1))
         printf 'not ok %s: a line has failed, and the check went on\n' "$name"
-        { quote_lines failed "${failed_lines[@]}" && tail -n 40 "$checks/output"; } | sed 's/^/    /'
+        { quote_lines failed <"$failed_lines" && tail -n 40 "$checks/output"; } | sed 's/^/    /'
     else
         local tenths=$(((${EPOCHREALTIME/./} - ${began/./}) / 100000))
         passed=$((passed + 1))
@@ -57,7 +58,10 @@ step() {
 
 # `run_traced COMMAND...` sets check_status, and writes each command that runs to $checks/trace, with its values.
 run_traced() {
-    local - trace_descriptor BASH_XTRACEFD check_pid=$BASHPID failed_depth=0
+    local - trace_descriptor BASH_XTRACEFD latest_command=''
+    # For each running function, by its pid and call depth: its last command, the place of that, and whether bash has
+    # run the trap of ERR for it.
+    local -A frame_command=() frame_place=() frame_has_failed=() function_text=()
     # shellcheck disable=SC2016 # bash expands it for each command
     local PS4='+${#FUNCNAME[@]} ${BASH_SOURCE[0]:-}:$LINENO: '
     # What an earlier check has left in the background goes on writing to the old file.
@@ -65,78 +69,103 @@ run_traced() {
     exec {trace_descriptor}>>"$checks/trace"
     BASH_XTRACEFD=$trace_descriptor
 
-    trap 'note_failed_line "$LINENO"' ERR
-    trap 'note_return $?' RETURN
+    trap 'note_error "$LINENO"' ERR
+    trap 'note_command $? "$LINENO"' DEBUG
     set +o errexit -o errtrace -o functrace -o xtrace
     # This must not be part of a condition, in which bash would not run the trap of ERR.
     "$@"
     check_status=$?
     set +o xtrace
-    trap - ERR RETURN
+    trap - ERR DEBUG
     exec {trace_descriptor}>&-
 }
 
-# `watch_lines COMMAND...` is for a check whose body is a subshell. It also fails if a line of COMMAND has failed.
-watch_lines() {
-    local check_pid=$BASHPID body_status
-    echo $((${#FUNCNAME[@]} + 1)) >"$checks/depth"
-    "$@"
-    body_status=$?
-
-    [ "${#failed_lines[@]}" != 0 ] || return "$body_status"
-    quote_lines failed "${failed_lines[@]}"
-    return 1
+# `note_error LINE` marks the last command of the calling function as failed. That counts only if the function goes on:
+# otherwise its caller sees the status, and may expect it.
+note_error() {
+    local frame=$BASHPID:${#FUNCNAME[@]}
+    frame_has_failed[$frame]=yes
+    frame_place[$frame]=${BASH_SOURCE[1]}:$1
 }
 
-# `note_failed_line NUMBER` records a line that has failed. It ignores the lines of this file, and those of subshells,
-# whose status their caller checks.
-note_failed_line() {
-    if [ "$BASHPID" = "$check_pid" ] && [ "${BASH_SOURCE[1]}" != "${BASH_SOURCE[0]}" ]; then
-        failed_lines+=("${BASH_SOURCE[1]}:$1")
-        failed_depth=${#FUNCNAME[@]}
+# `note_command STATUS LINE` runs before each command, and records the one before it if that has failed unnoticed.
+note_command() {
+    local - frame=$BASHPID:${#FUNCNAME[@]} callee=$BASHPID:$((${#FUNCNAME[@]} + 1))
+    set +o xtrace
+    # Inside of a trap, and on entering a function, bash names the latest command again, or a subshell that has failed.
+    [[ $BASH_COMMAND != "$latest_command" && $BASH_COMMAND != '( '* ]] || return 0
+    latest_command=$BASH_COMMAND
+
+    if [[ $1 != 0 && ${BASH_SOURCE[1]} != "${BASH_SOURCE[0]}" ]] && ! reads_status "$BASH_COMMAND"; then
+        if [ -n "${frame_has_failed[$frame]:-}" ] || is_statement "${frame_command[$frame]:-}" "${FUNCNAME[1]}"; then
+            echo "${frame_place[$frame]}" >>"$failed_lines"
+        fi
     fi
+
+    frame_command[$frame]=$BASH_COMMAND
+    frame_place[$frame]=${BASH_SOURCE[1]}:$2
+    frame_has_failed[$frame]=''
+    frame_command[$callee]=''
+    frame_has_failed[$callee]=''
 }
 
-# `note_return STATUS` forgets a failed line that was the last of its function. The caller sees that status, and may
-# expect it: bash runs the trap of ERR even inside of `! FUNCTION`.
-note_return() {
-    if [ "${#FUNCNAME[@]}" = "$failed_depth" ]; then
-        [ "$1" = 0 ] || unset 'failed_lines[-1]'
-        failed_depth=0
-    fi
+reads_status() { [[ $1 == return || $1 == exit || $1 == *'$?'* || $1 == *PIPESTATUS* ]]; }
+
+# `is_statement COMMAND FUNCTION` succeeds if COMMAND ends a statement of FUNCTION, and is no condition there.
+#
+# Bash runs no trap of ERR in a function that is itself called as a condition, as in `helper || return`, so the text has
+# to decide. `declare -f` prints each statement on one line, with the commands as BASH_COMMAND has them.
+is_statement() {
+    local text
+    [ -n "$1" ] || return 1
+    text=${function_text[$2]:=$(declare -f "$2")}
+    [[ $text == *" $1;"$'\n'* && $text != *" $1 "[\|\&]* && $text != *" $1; "* ]] || return 1
+    # The status may be that of a loop or a subshell, as in `done || true`.
+    [[ $(grep -E '^ *(done|fi|esac|\})| \) \|\| ' <<<"$text") != *" || $BASH_COMMAND"* ]]
 }
 
 # Prints the commands of the last check, without those of this file. Each begins with its call depth, its file and its
 # line. The commands of a trap have the line 1, and are left out too.
 traced_commands() {
-    grep -aE '^\++[0-9]+ [^ ]*:([2-9]|[0-9]{2,}): ' "$checks/trace" | grep -avF -e " ${BASH_SOURCE[0]}:" -e ': note_failed_line ' -e ': note_return '
+    grep -aE '^\++[0-9]+ [^ ]*:([2-9]|[0-9]{2,}): ' "$checks/trace" | grep -avF -e " ${BASH_SOURCE[0]}:" -e ': note_error ' -e ': note_command '
 }
 
-# `explain_failure NAME` prints the reason, the line at which the check has ended, its last output and its last commands.
+# Prints the FILE:LINE that has called `check`, and then those of the calls in which the check has ended.
+final_places() {
+    local index=0
+    while [ "${BASH_SOURCE[index + 1]}" = "${BASH_SOURCE[0]}" ]; do index=$((index + 1)); done
+    echo "${BASH_SOURCE[index + 1]}:${BASH_LINENO[index]}"
+
+    # A new line of a function ends the calls of its former line.
+    traced_commands | awk '
+        { depth = $1; sub(/^\++/, "", depth); depth += 0; sub(/:$/, "", $2) }
+        place[depth] != $2 { for (deeper = depth + 1; deeper <= deepest; deeper++) delete place[deeper] }
+        { place[depth] = $2; deepest = depth > deepest ? depth : deepest }
+        END { for (depth = 1; depth <= deepest; depth++) if (place[depth] != "") print place[depth] }'
+}
+
+# `explain_failure NAME` prints the reason, the lines at which the check has ended, its last output and its last commands.
 # The reason is the text that was passed to `because`, or the last line of the output, or the wait that has timed out.
 explain_failure() {
-    local reason place
+    local reason
     reason=${why:-$(cat "$checks"/{timeouts,output} | tail -n 1)}
-    place=$(traced_commands | grep -aE "^\++$(<"$checks/depth") " | tail -n 1 | cut -d ' ' -f 2)
 
     printf 'not ok %s: %s\n' "$1" "${reason:-it has ended with status $check_status}"
     {
-        if [ -n "$place" ]; then
-            quote_lines 'ended at' "${place%:}"
-        fi
-        quote_lines failed "${failed_lines[@]}" | grep -vF " $place " || true
+        final_places | quote_lines 'ended at'
+        quote_lines failed <"$failed_lines"
         tail -n 1 "$checks/timeouts" | cut -c 1-300
         tail -n 40 "$checks/output"
         traced_commands | tail -n 12 | sed -E 's,^\++[0-9]+ ([^ ]*/)?,+ ,' | cut -c 1-300
     } | sed 's/^/    /' || true
 }
 
-# `quote_lines LABEL FILE:LINE...` prints the first ten different places, each with its line.
+# `quote_lines LABEL` reads lines FILE:LINE, and prints the first ten different ones, each with its text.
 quote_lines() {
     local place
-    for place in "${@:2}"; do
+    awk '!seen[$0]++ && ++count <= 10' | while read -r place; do
         echo "$1 $place: $(env -C "$first_directory" sed -n "${place##*:}s/^ *//p" "${place%:*}" 2>/dev/null)"
-    done | awk '!seen[$0]++ && ++count <= 10'
+    done
 }
 
 # `skip NAME REASON` reports a skipped check. With NEED=all, it counts as a failure.
@@ -187,9 +216,9 @@ refuses() {
 within() {
     local within_seconds=$1 end=$((SECONDS + $1)) asked_us pause_ms
     shift
-    until asked_us=${EPOCHREALTIME/./} && "$@"; do
+    until asked_us=${EPOCHREALTIME/./} && watch_attempt "$@"; do
         if [ "$SECONDS" -ge "$end" ]; then
-            if [ -n "${check_pid:-}" ]; then
+            if [ -n "${failed_lines:-}" ]; then
                 echo "not within $within_seconds s: $*" >>"$checks/timeouts"
             fi
             return 1
@@ -199,6 +228,19 @@ within() {
         pause_ms=$((pause_ms < 100 ? 100 : pause_ms > 3000 ? 3000 : pause_ms))
         sleep "$((pause_ms / 1000)).$((pause_ms % 1000 / 100))"
     done
+}
+
+# `watch_attempt COMMAND...` runs COMMAND for `within`. Its failed lines count only if it succeeds in spite of them.
+watch_attempt() {
+    if [ -z "${failed_lines:-}" ]; then
+        "$@"
+        return
+    fi
+
+    local callers_lines=$failed_lines failed_lines=$failed_lines-$BASHPID
+    : >"$failed_lines"
+    "$@" || return
+    [ ! -s "$failed_lines" ] || cat "$failed_lines" >>"$callers_lines"
 }
 
 # `slowly COMMAND...` pauses if COMMAND fails. It is for `within`, where each attempt is expensive.

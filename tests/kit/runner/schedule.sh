@@ -1,6 +1,7 @@
 # Decides when each job starts, and records its result. tests/run.sh sources this file.
 #
-# The builds run first. The jobs with real timers follow, the largest first, and as many at once as their loads allow.
+# The tier static starts first, and then the builds. The jobs with real timers follow, the largest first, and as many at
+# once as their loads allow.
 # shellcheck shell=bash disable=SC2154
 
 processors=$(nproc)
@@ -158,10 +159,20 @@ size_of() {
     echo $((${seconds[$1]} * percent))
 }
 
+# `in_starting_order JOB...` prints the jobs and their builds: those of the tier static, and then the others by size.
+in_starting_order() {
+    local job rank
+    for job in $(with_builds "$@" | sort -u); do
+        rank=2
+        [ "${tier[$job]}" != static ] || rank=1
+        echo "$rank $(size_of "$job") $job"
+    done | sort -s -k 1,1n -k 2,2rn | cut -d ' ' -f 3
+}
+
 # `run_jobs JOB...` runs each job and its builds once.
 run_jobs() {
     local job index
-    mapfile -t waiting < <(for job in $(with_builds "$@" | sort -u); do echo "$(size_of "$job") $job"; done | sort -s -rn | cut -d ' ' -f 2)
+    mapfile -t waiting < <(in_starting_order "$@")
     total_seconds=0
     for job in "${waiting[@]}"; do total_seconds=$((total_seconds + ${seconds[$job]})); done
 

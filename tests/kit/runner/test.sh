@@ -124,6 +124,14 @@ order() {
         happened 'build build long long short short alone alone'
 }
 
+static_first() {
+    table '[a]' 'large ci 500 build - one true' 'small static 1 build - one true'
+
+    ends 0 '2 passed' a
+
+    has "$(head -n 1 "$checks/said")" 'small: started'
+}
+
 overlap() {
     mkfifo "$checks/fifo" &&
         table "a quick 1 100 - one cat $checks/fifo" "b quick 1 100 - one tee $checks/fifo"
@@ -204,20 +212,40 @@ failed_line() {
     has_line 'script.sh:3: grep -q word /dev/null'
     has_line 'script.sh:9: fails'
     has_line '0 passed, 1 failed'
+}
 
-    script 'body() {' '    grep -q word /dev/null' '    true' '}' 'subject() (watch_lines body)'
+# Bash runs no trap of ERR below a condition, and a subshell cannot set the variables of its check.
+hidden_lines() {
+    local call
+    # shellcheck disable=SC2016 # the script expands them
+    for call in 'helper || return' 'if helper; then true; fi' 'within 1 helper' '(helper)' 'said=$(helper)' 'helper | cat'; do
+        script 'helper() {' '    grep -q word /dev/null' '    true' '}' "subject() { $call; }"
 
-    has_line 'script.sh:4: true'
-    has_line 'script.sh:3: grep -q word /dev/null'
-    has_line '0 passed, 1 failed'
+        has_line 'script.sh:3: grep -q word /dev/null'
+        has_line '0 passed, 1 failed'
+    done
+}
+
+places() {
+    script 'helper() {' '    false' '}' 'subject() (' '    helper || return' ')' 'check plain test 1 = 2'
+
+    has_line 'script.sh:8: check plain test 1 = 2'
+    has_line 'script.sh:6: helper || return'
+    has_line 'script.sh:3: false'
 }
 
 expected_failures() {
-    # shellcheck disable=SC2016 # the script expands it
-    script 'fails() { false; }' 'nested() { fails; }' 'subject() {' '    false || true' '    ! nested' \
-        '    if false; then return 1; fi' '    [ "$(grep -c word /dev/null)" = 0 ]' '}'
+    local call
+    for call in expected 'expected || return'; do
+        # shellcheck disable=SC2016 # the script expands it
+        script 'fails() { false; }' 'nested() { if true; then fails; fi; }' \
+            'second_try() { [ -n "$tried" ]; tried=x$tried; [ "$tried" = xx ]; }' \
+            'expected() {' '    false || true' '    ! nested' '    if false; then return 1; fi' \
+            '    [ "$(grep -c word /dev/null)" = 0 ]' '    [ -z "$(nested)" ]' '    false' '    [ $? = 1 ]' \
+            '    for _ in 1; do false; done || echo expected' '    within 60 second_try' '}' "subject() { $call; }"
 
-    has_line '1 passed, 0 failed'
+        has_line '1 passed, 0 failed'
+    done
 }
 
 check both-kinds-of-output-are-counted counts
@@ -232,11 +260,14 @@ check a-job-must-see-its-kinds-of-finding findings
 check the-seeds-are-fixed seeds
 check a-mistake-in-the-table-has-its-line mistakes
 check builds-come-first-and-loads-limit-the-others order
+check the-tier-static-starts-before-a-larger-build static_first
 check light-jobs-run-together overlap
 check a-job-with-timers-cannot-compile compiler
 check an-interrupted-run-continues-unless-the-sources-change resumes
 check tags-select-tests tags
 check a-timeout-names-its-line-and-what-was-seen quiet_timeout
 check a-failed-line-fails-its-check failed_line
+check so-does-one-in-a-helper-or-subshell hidden_lines
+check a-failure-names-each-call places
 check a-failure-in-a-condition-does-not expected_failures
 summary
