@@ -110,7 +110,7 @@ impl Destination {
                 invalid("not an address for SFTP", "sftp:USER@HOST:/PATH or sftp://USER@HOST:PORT//PATH")
             }),
             _ => {
-                Err(Invalid::new("not a place for backups", "begin it with s3:, rest: or sftp:, or write a whole path"))
+                Err(Invalid::new("not a backup destination", "begin it with s3:, rest: or sftp:, or write a whole path"))
             }
         }
     }

@@ -145,6 +145,8 @@ pub(super) enum Command {
     Etcd(EtcdArgs),
     /// Leave the cluster, and end gossip.
     ///
+    /// The other nodes close their tunnels to this one, until its next start.
+    ///
     /// The unit gossip runs this as its stop command. In that role it leaves the cluster only when the whole node shuts
     /// down. When only the unit is stopped or restarted, the node stays in the cluster.
     Leave(Format),
@@ -187,7 +189,7 @@ pub(super) enum Command {
     },
     /// Show the open alerts and their sender, mute one, or send a test.
     ///
-    /// `test` posts a message from this node to `alerts.url`, and requests `alerts.heartbeat`. It exits with 1 and the
+    /// `test` sends an alert from this node to `alerts.url`, and requests `alerts.heartbeat`. It exits with 1 and the
     /// cause if either fails. `mute ID` ends all alerts about a fault, on every node, until `unmute ID`.
     Alerts {
         /// What to do.
