@@ -180,7 +180,8 @@ impl Sandbox {
     fn reported(&self, name: &str) -> String {
         let report = self.text("report");
         let line = report.lines().find_map(|line| line.strip_prefix(&format!("{name}: ")));
-        line.unwrap_or_else(|| panic!("no {name} in the report: {report:?}; {}", self.text("err"))).to_owned()
+        let Some(value) = line else { panic!("no {name} in the report: {report:?}; {}", self.text("err")) };
+        value.to_owned()
     }
 }
 

@@ -63,7 +63,9 @@ impl TwoHomes {
         for host in 10..10 + count {
             for home in &cluster.homes {
                 let new = home.start(Node::new(), host, SERVER);
-                cluster.nodes().into_iter().for_each(|old| await_full_mesh(&[old, &new]));
+                for old in cluster.nodes() {
+                    await_full_mesh(&[old, &new]);
+                }
                 cluster.inner.push(new);
             }
         }

@@ -249,8 +249,10 @@ impl Node {
 
         let agent = Agent { child: Some(child), notices, log };
         let mut text = [0; 256];
-        let length =
-            receive(|| agent.notices.recv(&mut text)).unwrap_or_else(|error| panic!("ready: {error}; {}", agent.log()));
+        let length = match receive(|| agent.notices.recv(&mut text)) {
+            Ok(length) => length,
+            Err(error) => panic!("ready: {error}; {}", agent.log()),
+        };
         (agent, String::from_utf8_lossy(&text[..length]).into_owned())
     }
 
