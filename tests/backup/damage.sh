@@ -14,8 +14,8 @@ add_photos() {
     mkdir -p "$photos"
     for name in "${@:2}"; do head -c "$1" /dev/urandom >"$photos/$name.jpg"; done
 }
-# `has_photos DIRECTORY COUNT` checks that exactly COUNT photos are below DIRECTORY.
-has_photos() {
+# `has_photo_count DIRECTORY COUNT` checks that exactly COUNT photos are below DIRECTORY.
+has_photo_count() {
     [ "$(find "$1" -name '*.jpg' | wc -l)" = "$2" ] || because "$1 has: $(find "$1" -name '*.jpg' -printf '%f ')"
 }
 
@@ -43,17 +43,17 @@ failing_disk() {
 
     rm "$photos"/* clock
     id=$(agent restore --volume default/photos | named_id) || because 'the restore names no later backup' || return
-    has_photos "$photos" 1 || return
+    has_photo_count "$photos" 1 || return
     succeeds || return
     has_kinds _photos 'complete partial partial complete' || return
 
     says 'from the partial backup' agent restore --volume default/photos --at "$id" || return
-    has_photos "$photos" 3 || return
+    has_photo_count "$photos" 3 || return
     refuses 'that backup is of default/photos' agent restore --volume default/db --at "$id" || return
     refuses 'no backup has the id 20260301' agent restore --volume default/photos --at 20260301 || return
 
     restored new --at "$id" || return
-    has_photos "$photos" 3
+    has_photo_count "$photos" 3
 }
 
 moved_and_repaired_history() {
@@ -89,8 +89,8 @@ flipped_bit() {
     flip_a_bit || return
 
     refuses "the other files are in $storage/.set-aside/" agent restore --volume default/photos || return
-    has_photos "$storage/.set-aside" 7 || return
-    has_photos "$photos" 8 || return
+    has_photo_count "$storage/.set-aside" 7 || return
+    has_photo_count "$photos" 8 || return
 
     ! restored new || return
     kept=$(echo "$storage"/.set-aside/*.incomplete)
@@ -103,7 +103,7 @@ flipped_bit() {
     mv "$kept" "$photos"
     agent backup scheduled || return
     [ "$(agent backup status --json | jq -r .restore.stage)" = cluster ] || because "$(agent backup status)" || return
-    has_photos "$photos" 7
+    has_photo_count "$photos" 7
 }
 
 repaired_volume() {
@@ -160,7 +160,7 @@ many_missing_files() {
 
     refuses 'and 2 more' agent restore --volume default/photos || return
     [ "$(wc -l <"$(echo "$storage"/.set-aside/*.missing)")" = 12 ] || return
-    has_photos "$storage/.set-aside" 1
+    has_photo_count "$storage/.set-aside" 1
 }
 
 # node.yaml is the only file of the second run that the first has not saved.
@@ -255,12 +255,12 @@ download_that_goes_on() {
     agent backup now || return
     agent restore --volume default/db || return
     says 'a restore has not ended' findings || return
-    has_photos "$storage/.restoring" "$fetched" || return
+    has_photo_count "$storage/.restoring" "$fetched" || return
 
     : >starts
     echo 'restore 99 38000000' >breaks
     agent restore --volume default/photos --at "$(named_id <<<"$said")" || return
-    has_photos "$photos" 40 || return
+    has_photo_count "$photos" 40 || return
     [ "$(grep -cx restore starts)" = 1 ] || because 'the download has begun anew' || return
     ! findings | grep 'a restore has not ended'
 }
@@ -317,7 +317,7 @@ full_node() {
     says 'saved default/photos' agent backup now || return
     [ -z "$(ls server/n1/locks)" ] || because 'a lock is left' || return
     restored new || return
-    has_photos "$photos" 2
+    has_photo_count "$photos" 2
 }
 
 # `hold_a_lock` locks the repository by a backup of plain restic that does not end.

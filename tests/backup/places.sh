@@ -26,14 +26,14 @@ restores_a_deletion() {
     described "$photos" | diff photos.txt -
 }
 
-listens() { within "$generous" bash -c ": </dev/tcp/127.0.0.1/$1" 2>/dev/null; }
+await_port() { within "$generous" bash -c ": </dev/tcp/127.0.0.1/$1" 2>/dev/null; }
 
 s3() {
     local to=s3:http://127.0.0.1:8333/bucket
     echo '{"identities": [{"name": "a", "credentials": [{"accessKey": "id", "secretKey": "s3-secret"}], "actions": ["Admin"]}]}' >s3.json
     mkdir s3 &&
         "$SEAWEEDFS/bin/weed" server -dir=s3 -ip=127.0.0.1 -s3 -s3.config=s3.json -master.volumeSizeLimitMB=16 >s3.log 2>&1 &
-    listens 8333 || return
+    await_port 8333 || return
     "$SEAWEEDFS/bin/weed" shell -master=127.0.0.1:9333 <<<'s3.bucket.create -name bucket' || return
     new_node || return
     configure '  env: {AWS_ACCESS_KEY_ID: id, AWS_SECRET_ACCESS_KEY: another}' || return
@@ -51,7 +51,7 @@ sftp() {
     mount --bind passwd /etc/passwd || return
     dropbearkey -t ed25519 -f host-key || return
     dropbear -E -s -r host-key -P dropbear.pid -p 127.0.0.1:2222 2>dropbear.log || return
-    listens 2222 || return
+    await_port 2222 || return
     new_node || return
     configure || return
     fails_with 'backup' || return

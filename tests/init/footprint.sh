@@ -30,7 +30,7 @@ memory() {
     pid=$(cat "/proc/$outer/task/$outer/children") || return
     sed -n 's/^VmRSS:[^0-9]*\([0-9]*\) kB/\1/p' "/proc/${pid%% *}/status"
 }
-all_up() { [ "$(grep -c ' is up ' "$scratch/out")" -ge 10 ]; }
+ten_units_are_up() { [ "$(grep -c ' is up ' "$scratch/out")" -ge 10 ]; }
 has_freed_memory() { [ "$(memory)" -le 1400 ]; }
 small_at_rest() {
     # shellcheck disable=SC2016
@@ -43,7 +43,7 @@ small_at_rest() {
     # The totals must be the last line of the output, so the shell must not report that this job was killed.
     disown "$outer"
     # These waits are shorter than PID 1's timers of 30 s, which would hide a missed event.
-    within 20 all_up || because "not all units came up: $(tail -n 3 "$scratch/out")" || return
+    within 20 ten_units_are_up || because "not all units came up: $(tail -n 3 "$scratch/out")" || return
     within 5 has_freed_memory
     at_most "$(memory)" 1400 "kB with ten units"
 }

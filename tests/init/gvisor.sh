@@ -11,38 +11,38 @@ repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 # shellcheck source=tests/kit/network.sh
 . "$repo/tests/kit/network.sh"
 
-is_up() { initctl status "$1" --json | grep "\"name\": *\"$1\".*\"state\": *\"up\""; }
+initctl_shows_up() { initctl status "$1" --json | grep "\"name\": *\"$1\".*\"state\": *\"up\""; }
 # `has_copies SECONDS COUNT` succeeds if exactly COUNT processes run `sleep SECONDS`.
 has_copies() { [ "$(pgrep -fc "^sleep $1\$")" = "$2" ]; }
-# `has_logged UNIT PATTERN [COUNT]` succeeds if the unit's log has at least COUNT such lines.
-has_logged() { [ "$(initctl logs -n all "$1" | grep -c "$2")" -ge "${3:-1}" ]; }
+# `unit_log_has UNIT PATTERN [COUNT]` succeeds if the unit's log has at least COUNT such lines.
+unit_log_has() { [ "$(initctl logs -n all "$1" | grep -c "$2")" -ge "${3:-1}" ]; }
 
 # `supervised UNIT SECONDS` checks a unit whose main process is `sleep SECONDS`.
 supervised() {
     local pid
-    within "$generous" is_up "$1" || return
-    within "$generous" has_logged init "$1 goes on as" || return
+    within "$generous" initctl_shows_up "$1" || return
+    within "$generous" unit_log_has init "$1 goes on as" || return
     within "$generous" has_copies "$2" 1 || return
     pid=$(pgrep -f "^sleep $2\$") || return
     kill -9 "$pid" || return
-    within "$generous" has_logged init "$1 is up" 2 || return
+    within "$generous" unit_log_has init "$1 is up" 2 || return
     within "$generous" has_copies "$2" 1 || return
     initctl stop "$1" --wait || return
     has_copies "$2" 0
 }
 replaced() {
-    within "$generous" is_up replaced || return
+    within "$generous" initctl_shows_up replaced || return
     initctl reload replaced || return
-    within "$generous" has_logged init 'has replaced its main process'
+    within "$generous" unit_log_has init 'has replaced its main process'
 }
-job() { within "$generous" has_logged job saved 3 && ! has_logged init 'keep up jobd'; }
-has_stopped() { [ -n "${is_stopped:-}" ]; }
-shut_down() { initctl shutdown && within "$generous" has_stopped; }
+job() { within "$generous" unit_log_has job saved 3 && ! unit_log_has init 'keep up jobd'; }
+has_got_sigterm() { [ -n "${is_stopped:-}" ]; }
+shut_down() { initctl shutdown && within "$generous" has_got_sigterm; }
 
 if [ "${1:-}" = inside ]; then
     check job job
-    check dev-stdout within "$generous" has_logged user 'as a user'
-    check ready-from-a-thread within "$generous" is_up threads
+    check dev-stdout within "$generous" unit_log_has user 'as a user'
+    check ready-from-a-thread within "$generous" initctl_shows_up threads
     check restart initctl restart threads --wait
     check reexec initctl reexec
     check pid-file supervised daemon 1001

@@ -88,7 +88,7 @@ builds() {
     docker build --tag jobs "$context"
 }
 
-all_up() { docker exec jobs initctl status; }
+jobs_are_up() { docker exec jobs initctl status; }
 # `sleep_until SECOND` waits until the clock shows that Unix time, which may have a fraction.
 sleep_until() { sleep "$(awk -v at="$1" -v now="$EPOCHREALTIME" 'BEGIN { print (at > now ? at - now : 0) }')"; }
 
@@ -100,21 +100,21 @@ starts() {
     # The container must be up before that time.
     docker run --detach --name jobs --read-only --user 12345 --network none --volume "$runs:/runs" \
         --volume "$scratch/state:/var/lib/cluster-os" jobs || return
-    within 15 all_up
+    within 15 jobs_are_up
 }
 
 # `restarts SECOND` restarts the container at that time.
 restarts() {
     sleep_until "$1"
     docker restart jobs || return
-    within 30 all_up
+    within 30 jobs_are_up
 }
 
 stays_healthy() {
     # The last run of backup has ended by then.
     last=$((first + minutes * 60))
     while [ "$EPOCHSECONDS" -lt $((last + 25)) ]; do
-        all_up || return
+        jobs_are_up || return
         sleep 5
     done
     [ "$(docker inspect --format '{{.State.Health.Status}}' jobs)" = healthy ] || return

@@ -87,8 +87,8 @@ start() {
 # `in_container COMMAND...` runs COMMAND in the container, whose PID 1 is $init. It is faster than `podman exec`.
 init=
 in_container() { nsenter --target "$init" --all -- "$@"; }
-all_up() { podman exec services initctl status >/dev/null; }
-comes_up() { within "$generous" all_up || because "$(in_container initctl status)"; }
+services_are_up() { podman exec services initctl status >/dev/null; }
+services_come_up() { within "$generous" services_are_up || because "$(in_container initctl status)"; }
 
 # --- one request for each service ----------------------------------------------------------------------------------
 
@@ -113,7 +113,7 @@ ask_gunicorn() { in_container curl -sf http://127.0.0.1:8000/ | grep hello; }
 # `unit_field NAME FILTER` applies a jq filter to the JSON status of the unit NAME. The exit status of
 # `initctl status` is ignored, because it reflects all units.
 unit_field() { jq -er ".units[] | select(.name == \"$1\") | $2" < <(in_container initctl status --json); }
-is_up() { [ "$(unit_field "$1" .state)" = up ]; }
+service_is_up() { [ "$(unit_field "$1" .state)" = up ]; }
 # `has_new_process NAME PID` succeeds if the unit is up with a process other than PID.
 has_new_process() { unit_field "$1" "select(.state == \"up\" and .pid != $2)"; }
 
@@ -131,7 +131,7 @@ service() {
         in_container initctl reload "$name" || because "it cannot be reloaded" || return
         within "$generous" "ask_$name" ||
             because "it does not answer after a reload: $(in_container initctl status "$name")" || return
-        is_up "$name" || because "a reload ended it: $(in_container initctl status "$name")" || return
+        service_is_up "$name" || because "a reload ended it: $(in_container initctl status "$name")" || return
     fi
 
     process=$(unit_field "$name" .pid) &&
@@ -245,21 +245,21 @@ ends_in_order() {
 }
 
 check services-start start 1
-check services-come-up comes_up
+check services-come-up services_come_up
 for name in nginx php postgres pgbouncer postfix cron sshd unbound redis rsyslog haproxy gunicorn; do
     check "$name" service "$name"
 done
-check services-are-all-up comes_up
+check services-are-all-up services_come_up
 check services-end ends
 check services-start-as-other-users start 2
-check services-come-up-as-other-users comes_up
+check services-come-up-as-other-users services_come_up
 for name in nginx php haproxy; do
     check "$name-as-another-user" service "$name"
 done
 check services-end-as-other-users ends
 password=secret-$RANDOM-$RANDOM
 check application-starts start_application
-check application-comes-up comes_up
+check application-comes-up services_come_up
 check application-backup back_up
 check application-hanging-worker notice_a_hanging_worker
 for name in postfix nginx; do

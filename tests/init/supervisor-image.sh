@@ -97,22 +97,22 @@ builds() {
     docker build --network none --tag after "$scratch/context"
 }
 
-health_is() { [ "$(docker inspect --format '{{.State.Health.Status}}' app)" = "$1" ]; }
+app_health_is() { [ "$(docker inspect --format '{{.State.Health.Status}}' app)" = "$1" ]; }
 count_is() { [ "$(docker exec app supervisorctl status | grep -c " $1 ")" = "$2" ]; }
 
 # `run_lifecycle ARGUMENT...` runs a container through a failure of its workers, their repair, and a stop.
 run_lifecycle() {
     local status=0
     docker run --detach --name app --network none "$@" &&
-        within "$generous" health_is healthy &&
+        within "$generous" app_health_is healthy &&
         within "$generous" count_is RUNNING 4 &&
         [ "$(docker exec app php8.2 -r 'readfile("http://127.0.0.1:8080/");')" = 42 ] &&
         docker exec app touch /dev/shm/broken &&
         within "$generous" count_is FATAL 2 &&
-        within "$generous" health_is unhealthy &&
+        within "$generous" app_health_is unhealthy &&
         docker exec app rm /dev/shm/broken &&
         docker exec app supervisorctl start 'worker:*' &&
-        within "$generous" health_is healthy &&
+        within "$generous" app_health_is healthy &&
         docker stop app &&
         [ "$(docker inspect --format '{{.State.ExitCode}}' app)" = 0 ] || status=$?
     docker logs app
@@ -142,7 +142,7 @@ builds_alpine() {
 run_lifecycle_on_alpine() {
     local status=0
     docker run --detach --pull never --name app --network none busybox-only "$@" &&
-        within "$generous" health_is healthy &&
+        within "$generous" app_health_is healthy &&
         within "$generous" count_is RUNNING 1 &&
         [ "$(docker exec app wget -qO- http://127.0.0.1:8080/)" = 42 ] &&
         docker exec app test -S /run/supervisord.sock &&

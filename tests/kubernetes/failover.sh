@@ -25,7 +25,7 @@ fail() { echo "not ok: $*" && exit 1; }
 # Prints the milliseconds since the boot.
 now() { awk '{ printf "%.0f\n", $1 * 1000 }' /proc/uptime; }
 others() { seq 4 | grep -vx "$1"; }
-serves() { ip netns exec "$client" timeout 2 busybox wget -q -O /dev/null "http://${LAB_NET%.*}.1$1/" 2>/dev/null; }
+serves_the_client() { ip netns exec "$client" timeout 2 busybox wget -q -O /dev/null "http://${LAB_NET%.*}.1$1/" 2>/dev/null; }
 
 # --- the client ----------------------------------------------------------------------------------------------------
 
@@ -126,11 +126,11 @@ prepare() {
     eventually "$generous" is_steady 3 "$(now)" || fail "requests or queries are lost before the cut of node$1"
 }
 
-restart() {
+bring_back() {
     local app
     {
         lab start "$1" >/dev/null 2>&1 &&
-            eventually "$generous" serves "$1" &&
+            eventually "$generous" serves_the_client "$1" &&
             eventually "$generous" is_ready "$1"
     } || fail "node$1 is not back"
     for app in "${apps[@]}"; do
@@ -168,7 +168,7 @@ cut_power() {
     if ((last_request > limit || last_query > limit)); then verdict='not ok' status=1; fi
     echo "$verdict: $1 node$victim: $lost_requests requests lost, the last at $last_request ms;" \
         "$lost_queries queries lost, the last at $last_query ms"
-    restart "$victim"
+    bring_back "$victim"
 }
 
 # Drains the agent while it holds the address.
@@ -203,7 +203,7 @@ set_up() {
         eventually "$generous" are_apart "$app" || fail "$app runs on: $(replicas "$app")"
     done
     for k in 1 2 3 4; do
-        eventually "$generous" serves "$k" || fail "node$k does not serve port 80"
+        eventually "$generous" serves_the_client "$k" || fail "node$k does not serve port 80"
     done
 
     (umask 077 && on 1 node-agent kubeconfig >"$LAB_STATE/kubeconfig")

@@ -40,8 +40,8 @@ release() {
 # `baseline K FILTER` succeeds if that filter of jq holds for the baseline of node K.
 baseline() { jq -e "$2" "$LAB_STATE/node$1/lib/trial.json"; }
 
-# `has_booted K VERSIONS` succeeds if the last boots of node K were of these images.
-has_booted() { [[ $(xargs <"$LAB_STATE/node$1/over/upper/esp/boots") == *"$2" ]]; }
+# `last_boots_are K VERSIONS` succeeds if the last boots of node K were of these images.
+last_boots_are() { [[ $(xargs <"$LAB_STATE/node$1/over/upper/esp/boots") == *"$2" ]]; }
 
 # `has_exited PID` succeeds if that process of the host is gone.
 has_exited() { [ ! -e "/proc/$1" ]; }

@@ -41,7 +41,7 @@ list_of() {
 list_file=usr/share/cluster-os/k3s-releases.json
 
 # shellcheck disable=SC2016 # the variables are the inner shell's
-serve() {
+serve_lan() {
     bed_serve sh -c 'busybox httpd -f -h "$0" & exec "$@"' "$downloads" \
         "$restic/restic-rest-server" --no-auth --path "$LAB_STATE/lan/backups" >"$LAB_STATE/lan/log"
 }
@@ -159,8 +159,8 @@ settle() {
     done
 }
 
-# `findings K [KIND]` prints the findings of node K.
-findings() {
+# `findings_of K [KIND]` prints the findings of node K.
+findings_of() {
     on "$1" node-agent status --json | jq -r --arg kind "${2:-}" '.findings[]? | select($kind == ("", .kind)).text'
 }
 

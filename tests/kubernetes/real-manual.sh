@@ -105,7 +105,7 @@ manual_cluster() {
     new_computer 1 'discovery: {bootstrap: true}' || return
     new_computer 2 '' || return
     lab up 2 --k3s "$downloads/$version" || return
-    [ -e "/run/netns/${LAB_BRIDGE}r" ] || serve || return
+    [ -e "/run/netns/${LAB_BRIDGE}r" ] || serve_lan || return
     await "$generous" nodes_are 1 2 || return
     furnish_home || return
 
@@ -263,7 +263,7 @@ manual_rename() {
     pod_runs_on 2
 }
 
-has_logged() { on "$1" initctl logs k3s | grep "$2"; }
+k3s_log_has() { on "$1" initctl logs k3s | grep "$2"; }
 
 # node2 becomes the server, and node3 is the other node.
 manual_only_server() {
@@ -281,7 +281,7 @@ manual_only_server() {
     set_keys 2 "$yaml" || return
     follow 'initctl restart k3s' in_node 2 || return
     take 'gossip does not show' || return
-    await "$generous" has_logged 2 "${typed/.../.*}" || return
+    await "$generous" k3s_log_has 2 "${typed/.../.*}" || return
     follow 'rm /var/lib/cluster-os/k3s-server' in_node 2 || return
 
     # Step 4

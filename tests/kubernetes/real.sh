@@ -67,7 +67,7 @@ ready() {
         lay_node "$k" "${earlier:-$version}" "$yaml" -NODE_JOIN || return
     done
     lab up 3 --k3s "$downloads/$version" "${options[@]}" || return
-    serve || return
+    serve_lan || return
     settle "$generous" 1 2 3 || return
 
     ((internet && minor >= 26)) || return 0
@@ -107,15 +107,15 @@ deploy_web() {
     fi
 }
 
-has_page() { [[ $(page_of "$1") == *Welcome* ]]; }
+has_welcome_page() { [[ $(page_of "$1") == *Welcome* ]]; }
 
 # One request would meet only one of the replicas.
-serves() { for _ in {1..10}; do has_page "$1" || return; done; }
+serves_the_page() { for _ in {1..10}; do has_welcome_page "$1" || return; done; }
 all_serve() {
     local k
     await "$generous" are_apart app=web || return
     for k; do
-        await "$generous" serves "$k" || return
+        await "$generous" serves_the_page "$k" || return
     done
 }
 
@@ -125,7 +125,7 @@ app() {
     all_serve 1 2 3 || return
     measure_cpu "$quiet" 1 2 3 >"$checks/figures" || return
     for k in 1 2 3; do
-        is '' findings "$k" || return
+        is '' findings_of "$k" || return
     done
 }
 
@@ -186,7 +186,7 @@ outage() {
     local began=$SECONDS last=0 answers=0 asked
     while ((answers < 50 && last <= 180)); do
         asked=$((SECONDS - began))
-        if has_page "$1" 2>/dev/null; then answers=$((answers + 1)); else answers=0 last=$asked; fi
+        if has_welcome_page "$1" 2>/dev/null; then answers=$((answers + 1)); else answers=0 last=$asked; fi
         sleep 0.2
     done
     echo "$last"
@@ -235,7 +235,7 @@ patch_release() {
 
     # The last node is still on trial, and may go back.
     for k in 1 2 3; do
-        await "$very_generous" is '' findings "$k" k3s_binary || return
+        await "$very_generous" is '' findings_of "$k" k3s_binary || return
     done
     is "$version $version $version" kubelet_versions || return
     settle "$generous" 1 2 3 || return

@@ -130,14 +130,14 @@ own_key() {
     within "$generous" has_nodes node2 3 || because "node2 is not back: $(on_host node2 node-agent status)"
 }
 
-has_stopped() { [[ $(on_host node2 systemctl is-active clusteros-gossip) == @(inactive|failed) ]]; }
+gossip_has_stopped() { [[ $(on_host node2 systemctl is-active clusteros-gossip) == @(inactive|failed) ]]; }
 
 # A failed service would make the whole host `degraded`.
 stop_service() {
     read_guide debian 'The services' || return
     follow 'systemctl stop clusteros-node' on_host node2 || return
     # The wait ends before systemd would kill gossip.
-    within 30 has_stopped || because "gossip still runs" || return
+    within 30 gossip_has_stopped || because "gossip still runs" || return
     ! on_host node2 systemctl is-failed 'clusteros-*' || because "the stop leaves a failed service" || return
 
     follow 'systemctl restart' on_host node2 || return

@@ -55,11 +55,11 @@ boot() {
     echo $! >"$root.pid"
 }
 
-is_healthy() { on_host "$1" initctl status && on_host "$1" node-agent status --check; }
+host_is_healthy() { on_host "$1" initctl status && on_host "$1" node-agent status --check; }
 
 are_connected() {
-    is_healthy node1 || return
-    is_healthy node2 || return
+    host_is_healthy node1 || return
+    host_is_healthy node2 || return
     on_host node1 ping -c 1 -W 2 node2.mesh
 }
 

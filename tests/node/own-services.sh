@@ -31,8 +31,8 @@ write_service() {
         >"$scratch/pc/etc/systemd/system/$1.service"
 }
 
-connects() { within "$generous" is_connected || because "pc is not connected: $(on_host seed node-agent status)"; }
-is_connected() { has_nodes seed 2 && on_host seed node-agent peers | grep '^pc .* connected$'; }
+pc_connects() { within "$generous" seed_sees_pc || because "pc is not connected: $(on_host seed node-agent status)"; }
+seed_sees_pc() { has_nodes seed 2 && on_host seed node-agent peers | grep '^pc .* connected$'; }
 identity() { sha256sum "$scratch"/pc/{etc/cluster-os/node.yaml,var/lib/cluster-os/{identity.json,keyring}}; }
 
 own_services() {
@@ -49,7 +49,7 @@ own_services() {
     write_service GOSSIP "ExecStart=$bin/gossipd -config-file=/run/cluster-os/serf.json -keep-joining"
     write_service AGENT "ExecStart=$bin/node-agent start"
     on_host pc sh -ec 'systemctl daemon-reload; systemctl enable --now WG0; systemctl enable --now GOSSIP AGENT' || return
-    connects
+    pc_connects
 }
 
 change_to_the_package() {
@@ -61,7 +61,7 @@ change_to_the_package() {
     follow 'apt install' on_host pc || return
     on_host pc rm /etc/systemd/system/{GOSSIP,AGENT,WG0}.service /usr/local/bin/{node-agent,gossipd} || return
 
-    connects || return
+    pc_connects || return
     within "$generous" on_host pc node-agent status --check ||
         because "pc is not healthy: $(on_host pc node-agent status)" || return
     for service in clusteros-{wg0,gossip,node}; do

@@ -103,7 +103,7 @@ stop() {
 }
 up() { [[ $(on_host "$1" systemctl is-system-running 2>/dev/null) == @(running|degraded) ]]; }
 install_node() { on_host "$1" sh -c 'DEBIAN_FRONTEND=noninteractive dpkg --install /root/clusteros-node_*.deb'; }
-healthy() { on_host "$1" node-agent status --check; }
+agent_is_healthy() { on_host "$1" node-agent status --check; }
 reach() { on_host a ping -c 1 -W 2 b.mesh && on_host b ping -c 1 -W 2 a.mesh; }
 
 # This directory has the configuration and state that the first release wrote for a node that joins 10.77.0.1.
@@ -125,8 +125,8 @@ become_a_cluster() {
     on_host b systemctl start clusteros-node || return
 
     within "$generous" reach || because "the nodes do not reach each other: $(on_host b node-agent status)" || return
-    healthy a || return
-    healthy b
+    agent_is_healthy a || return
+    agent_is_healthy b
 }
 # Prints the pid of the userspace WireGuard process on machine b, or 0 if b uses the kernel's WireGuard.
 wireguard_pid() { on_host b systemctl show --property MainPID --value clusteros-wg0; }
@@ -139,7 +139,7 @@ keep_the_tunnels() {
     {
         within "$generous" has_more_replies "$pings" 2 &&
             install_node b &&
-            within "$generous" healthy b &&
+            within "$generous" agent_is_healthy b &&
             within 10 has_more_replies "$pings" "$(ping_replies "$pings")"
     } || status=1
     on_host a sh -c "kill $ping"

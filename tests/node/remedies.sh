@@ -40,8 +40,8 @@ new_host() {
     boot "$1" home "192.168.1.$((first_number + $2))" "$program"
 }
 
-# `unit HOST VERB UNIT` starts, stops or restarts one unit, and waits for that.
-unit() {
+# `control_unit HOST VERB UNIT` starts, stops or restarts one unit, and waits for that.
+control_unit() {
     if is_systemd; then
         on_host "$1" systemctl "$2" "clusteros-${3%-agent}"
     else
@@ -58,10 +58,10 @@ restart_node() {
 }
 
 settings_of() { echo "$scratch/$1/etc/cluster-os/node.yaml"; }
-invite() { on_host "$seed" node-agent invite >"$(settings_of "$1")"; }
+write_invitation() { on_host "$seed" node-agent invite >"$(settings_of "$1")"; }
 status() { on_host "$1" node-agent status 2>&1 || true; }
 status_matches() { grep -qE -- "$2" <<<"$(status "$1")"; }
-lacks() { ! status_matches "$@"; }
+status_lacks() { ! status_matches "$@"; }
 
 state_of() {
     on_host "$seed" node-agent status --json | jq -r --arg name "$1" '.missing[]? | select(.name == $name) | .left'
@@ -69,25 +69,25 @@ state_of() {
 
 has_left() { [ "$(state_of "$1")" = true ] && [ -z "$(on_host "$seed" wg show wg0 peers)" ]; }
 
-# `is_connected` succeeds if both nodes are healthy, and answer through the mesh.
-is_connected() {
+# `both_are_connected` succeeds if both nodes are healthy, and answer through the mesh.
+both_are_connected() {
     on_host "$pc" node-agent status --check || return
     status_matches "$seed" "^$pc .* connected$" || return
     has_nodes "$seed" 2
 }
 # The limits of 120 s end before a finding or a session expires by itself, which would hide a useless remedy.
-connects() { within 120 is_connected >/dev/null 2>&1 || because "not connected: $(status "$pc"; status "$seed")"; }
+connects() { within 120 both_are_connected >/dev/null 2>&1 || because "not connected: $(status "$pc"; status "$seed")"; }
 
 # --- remedies --------------------------------------------------------------------------------------------------------
 
-# `finds HOST PATTERN` waits for a line of the status, and sets `line`.
-finds() {
+# `await_status_line HOST PATTERN` waits for a line of the status, and sets `line`.
+await_status_line() {
     within "$generous" status_matches "$1" "$2" || because "$1 does not say '$2': $(status "$1")" || return
     line=$(grep -E -- "$2" <<<"$(status "$1")" | tail -n 1)
 }
 
-# `types HOST` runs the command with which `line` ends: the one after "run", or after the last colon.
-types() {
+# `type_remedy HOST` runs the command with which `line` ends: the one after "run", or after the last colon.
+type_remedy() {
     local command=${line##*: } quoted="run '([^']*)'[^']*$"
     if [[ $line =~ $quoted ]]; then command=${BASH_REMATCH[1]}; fi
     echo "$line"$'\n'"\$ $command"
@@ -97,10 +97,10 @@ types() {
 # `cures HOST PATTERN [STEP...]` waits for the finding with PATTERN, types its command, and checks that the finding
 # goes. STEP runs before the command, and does whatever else the remedy asks of the owner.
 cures() {
-    finds "$1" "$2" || return
+    await_status_line "$1" "$2" || return
     "${@:3}" || return
-    types "$1" || return
-    within 120 lacks "$1" "$2" || because "the finding stays: $(status "$1")"
+    type_remedy "$1" || return
+    within 120 status_lacks "$1" "$2" || because "the finding stays: $(status "$1")"
 }
 
 has_one_problem() {
@@ -119,11 +119,11 @@ begin() {
 
 renew_invitation() {
     has_one_problem || return
-    invite "$pc" || return
-    is_systemd || { key_in_a_variable "$pc" && unit "$pc" restart node-agent; }
+    write_invitation "$pc" || return
+    is_systemd || { key_in_a_variable "$pc" && control_unit "$pc" restart node-agent; }
 }
 outdated_key() {
-    invite "$pc" || return
+    write_invitation "$pc" || return
     on_host "$seed" node-agent keys rotate || return
     restart_node "$pc" || return
     cures "$pc" 'key is superseded' renew_invitation || return
@@ -131,23 +131,23 @@ outdated_key() {
 }
 
 stopped_gossip() {
-    unit "$pc" stop gossip || return
+    control_unit "$pc" stop gossip || return
     cures "$pc" '^wrong .*gossip has not answered' || return
     connects
 }
 
 stopped_interface() {
-    unit "$pc" stop wg0 || return
+    control_unit "$pc" stop wg0 || return
     cures "$pc" '^wrong .*wg0 is not up' || return
     connects
 }
 
 stopped_agent() {
-    unit "$pc" stop node-agent || return
+    control_unit "$pc" stop node-agent || return
     line=$(on_host "$pc" node-agent keys rotate 2>&1) || true
-    types "$pc" || return
+    type_remedy "$pc" || return
     connects || return
-    unit "$pc" stop node-agent || return
+    control_unit "$pc" stop node-agent || return
     cures "$pc" '^wrong .*node-agent does not run' || return
     connects
 }
@@ -157,7 +157,7 @@ second_agent() {
         [[ $line == *'runs already'* ]] ||
         because "it says: $line" || return
     on_host "$pc" node-agent guest list || return
-    types "$pc" || return
+    type_remedy "$pc" || return
     connects
 }
 
@@ -167,7 +167,7 @@ remove_foreign_interface() {
 }
 
 foreign_interface() {
-    unit "$pc" stop wg0 || return
+    control_unit "$pc" stop wg0 || return
     on_host "$pc" ip link add wg0 type bridge || return
     restart_node "$pc" --no-block || return
     cures "$pc" 'is there already' remove_foreign_interface || return
@@ -205,9 +205,9 @@ waiting_settings() {
     file=$(settings_of "$pc")
     cp "$file" "$scratch/settings" || return
     sed -i 's/^discovery:/&\n  node_name: renamed\n  bind_addr: 192.168.1.'$((first_number + 1))/ "$file" || return
-    unit "$pc" restart node-agent || return
+    control_unit "$pc" restart node-agent || return
     cures "$pc" 'not applied yet: name, bind address' || return
-    finds "$pc" '^node +renamed' || return
+    await_status_line "$pc" '^node +renamed' || return
     cp "$scratch/settings" "$file" || return
     restart_node "$pc" || return
     connects
@@ -234,7 +234,7 @@ other_addresses() {
     # This subnet would cut the host off from its router's other networks.
     sed -i 's|subnet: .*|subnet: 192.168.0.0/16|' "$file" || return
     restart_node "$pc" --no-block || return
-    finds "$pc" overlap || return
+    await_status_line "$pc" overlap || return
     within "$generous" has_no_route 192.168.0.0/16 || because "the mesh has taken the host's network" || return
     cp "$scratch/settings" "$file" || return
     restart_node "$pc" || return
@@ -263,7 +263,7 @@ boot_without_an_address() {
     on_host "$pc" ip address flush eth0 || return
 
     starts_soon "$pc" || return
-    finds "$pc" 'unable to find an address' || return
+    await_status_line "$pc" 'unable to find an address' || return
 
     on_host "$pc" ip address add "192.168.1.$((first_number + 1))/24" dev eth0 || return
     on_host "$pc" ip route add default via 192.168.1.1 || return
@@ -275,7 +275,7 @@ taken_gossip_port() {
     on_host "$pc" systemd-run --unit=swarm --property=Type=notify gossipd -bind=0.0.0.0:7946 -rpc-addr=127.0.0.1:7399 || return
 
     starts_soon "$pc" || return
-    finds "$pc" 'another program.* has its port 7946' || return
+    await_status_line "$pc" 'another program.* has its port 7946' || return
 
     on_host "$pc" systemctl stop swarm || return
     connects
@@ -342,7 +342,7 @@ leave() {
 copied_disk() {
     local copy=${supervisor}copy id
     new_host "$copy" 2 || return
-    invite "$copy" || return
+    write_invitation "$copy" || return
     mkdir -p "$scratch/$copy/var/lib/cluster-os" || return
     cp -a "$scratch/$pc/var/lib/cluster-os/identity.json" "$scratch/$copy/var/lib/cluster-os/" || return
     restart_node "$copy" || return
@@ -352,13 +352,13 @@ copied_disk() {
     # While the copy had its identity, an exchange with $pc may have failed. `remove` refuses for 10 s after that.
     id=$(on_host "$seed" node-agent peers | awk -v name="$copy" '$1 == name { print $2 }')
     within 30 on_host "$seed" node-agent remove "$id" || return
-    finds "$copy" 'has expelled this node' || return
-    unit "$copy" stop gossip || return
+    await_status_line "$copy" 'has expelled this node' || return
+    control_unit "$copy" stop gossip || return
     connects
 }
 
 # The node has stayed on since its removal.
-forget_and_invite() { rm -r "$scratch/$1/var/lib/cluster-os" && invite "$1"; }
+forget_and_invite() { rm -r "$scratch/$1/var/lib/cluster-os" && write_invitation "$1"; }
 removed_node() {
     on_host "$seed" node-agent remove "$pc" || return
     cures "$pc" 'has expelled this node' forget_and_invite "$pc" || return
@@ -367,11 +367,11 @@ removed_node() {
 
 # The other member is off, so the node cannot fetch what it has lost.
 damaged_membership() {
-    unit "$seed" stop node-agent || return
-    unit "$pc" stop node-agent || return
+    control_unit "$seed" stop node-agent || return
+    control_unit "$pc" stop node-agent || return
     truncate -s 20 "$scratch/$pc/var/lib/cluster-os/membership.json" || return
-    unit "$pc" start node-agent || return
-    cures "$pc" 'membership.json was damaged' unit "$seed" start node-agent || return
+    control_unit "$pc" start node-agent || return
+    cures "$pc" 'membership.json was damaged' control_unit "$seed" start node-agent || return
     connects
 }
 
@@ -387,18 +387,18 @@ wrong_address() {
 unknown_seeds() {
     local lost=${supervisor}lost
     new_host "$lost" 3 || return
-    invite "$lost" || return
+    write_invitation "$lost" || return
     sed -i 's/^  - 192.168.1.[0-9]*/  - 192.168.1.250/' "$(settings_of "$lost")" || return
     restart_node "$lost" || return
-    finds "$lost" "^alone .*'node-agent join ADDRESS'" || return
+    await_status_line "$lost" "^alone .*'node-agent join ADDRESS'" || return
     on_host "$lost" node-agent join "192.168.1.$first_number" &&
-        within 120 lacks "$lost" '^alone ' &&
+        within 120 status_lacks "$lost" '^alone ' &&
         within "$generous" has_nodes "$seed" 3 || because "it stays alone: $(status "$lost")" || return
 
     # A guest with a tunnel to that node needs a new file once the node is gone.
     on_host "$seed" node-agent guest add laptop --via "$lost" --public-key "$(wg genkey | wg pubkey)" >/dev/null || return
     on_host "$seed" node-agent remove "$lost" || return
-    unit "$lost" stop gossip || return
+    control_unit "$lost" stop gossip || return
     cures "$seed" 'review the guest laptop' || return
     on_host "$seed" node-agent guest remove laptop || return
     connects

@@ -54,7 +54,7 @@ has_new_boot() {
     return 1
 }
 # Waits for the end of the server's next boot. No service may fail.
-comes_up() {
+await_server_boot() {
     within "$very_generous" has_new_boot || because "no boot: $(tail "$scratch/server.log")" || return
     on_server systemctl is-system-running --wait || because "a service has failed: $(on_server systemctl --failed)"
 }
@@ -72,7 +72,7 @@ rent_server() {
     boot pc1 home 192.168.1.10 || return
     boot pc2 home 192.168.1.11 || return
     boot laptop home 192.168.1.50 || return
-    comes_up || return
+    await_server_boot || return
     on_server sh -ec 'ufw allow 22/tcp; ufw --force enable'
 }
 
@@ -97,7 +97,7 @@ works() {
 survives() { on_server sh -ec "$1" && works; }
 reboots() {
     on_server systemctl reboot || true
-    comes_up || return
+    await_server_boot || return
     works || return
     on_server sh -c 'ufw status | grep -x "Status: active"'
 }

@@ -13,8 +13,8 @@ here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 # shellcheck source=tests/kit/network.sh
 . "$here/../../kit/network.sh"
 
-# `say LINE...` prints each command line of supervisorctl, its output without pids and times, and its exit code.
-say() {
+# `transcribe LINE...` prints each command of supervisorctl, its output without pids and times, and its exit code.
+transcribe() {
     local line words code
     for line; do
         echo "\$ $line"
@@ -26,15 +26,15 @@ say() {
         echo "exit $code"
     done
 }
-# `prints PATTERN COMMAND...` succeeds if the output of COMMAND matches, whatever its status.
-prints() {
+# `output_matches PATTERN COMMAND...` succeeds if the output of COMMAND matches, whatever its status.
+output_matches() {
     local output
     output=$("${@:2}" 2>&1 || true)
     grep -q "$1" <<<"$output" || because "${*:2}: $output" >&2
 }
 # The waits of 30 s are shorter than the `startsecs`, `stopwaitsecs` and sleeps of the programs. So no check passes
 # merely because one of those has run out.
-await_state() { within 30 prints " $2 " supervisorctl status "$1"; }
+await_state() { within 30 output_matches " $2 " supervisorctl status "$1"; }
 await_line() { within 30 grep -qs "$2" "$1" || because "$1 lacks $2" >&2; }
 unit_pid() { initctl status | awk -v unit="$1" '$1 == unit { print $3 }'; }
 children() { xargs -rn 1 <"/proc/$1/task/$1/children"; }
@@ -49,30 +49,30 @@ session() {
     for name in web worker:worker_0{0,1}; do await_state "$name" RUNNING; done
     await_state Once EXITED
     await_line /var/log/web.err trouble
-    within 30 prints 'I am' supervisorctl tail worker:worker_01
-    say status '-c supervisord.conf status web worker:*' 'status worker' 'status no:* Once' pid 'pid web broken' 'pid no' 'pid all' \
+    within 30 output_matches 'I am' supervisorctl tail worker:worker_01
+    transcribe status '-c supervisord.conf status web worker:*' 'status worker' 'status no:* Once' pid 'pid web broken' 'pid no' 'pid all' \
         'start web' 'start no' 'start no:*' 'stop broken' 'stop no:' 'signal hup web' 'signal NO web' 'signal 1 broken'
 
     await_line /var/log/web.out hangup
-    say 'tail web' 'tail -4 web stderr' 'tail worker:worker_01' 'tail no' 'tail web other' 'signal CONT all' 'stop web' 'status web' \
+    transcribe 'tail web' 'tail -4 web stderr' 'tail worker:worker_01' 'tail no' 'tail web other' 'signal CONT all' 'stop web' 'status web' \
         'restart web' 'restart worker:worker_00' 'start broken'
     await_state broken FATAL
-    say 'status broken' 'start missing' 'start text' reread
+    transcribe 'status broken' 'start missing' 'start text' reread
 
     printf '[program:new]\ncommand=sleep 1000\nstartsecs=0\n[program:worker]\nnumprocs=1\n' >more.ini
     local before
     before=$(supervisorctl pid web)
-    say reread 'update new no' reread update
+    transcribe reread 'update new no' reread update
     await_state new RUNNING
     await_state worker:worker_00 RUNNING
-    say 'status new worker:' 'restart worker:*'
+    transcribe 'status new worker:' 'restart worker:*'
 
     rm more.ini
-    say update
+    transcribe update
     [ "$(supervisorctl pid web)" = "$before" ]
 
-    say avail 'remove web' 'remove Once no' 'add Once web no' 'clear web' 'tail web'
-    say shutdown
+    transcribe avail 'remove web' 'remove Once no' 'add Once web no' 'clear web' 'tail web'
+    transcribe shutdown
 }
 their_session() {
     ln -sf /usr/bin/supervisorctl /run/bin/
@@ -94,13 +94,13 @@ any_uid() {
     A=b "${as[@]}" initctl run s.conf Procfile crontab own.toml >/dev/shm/out 2>&1 &
     for text in kept '| served' '| booted' 'user is ignored'; do await_line /dev/shm/out "$text"; done
     "${as[@]}" supervisorctl status
-    within 30 prints '^served' "${as[@]}" supervisorctl tail worker-1
-    prints '^0$' grep -c /var/log/cluster-os /dev/shm/out
+    within 30 output_matches '^served' "${as[@]}" supervisorctl tail worker-1
+    output_matches '^0$' grep -c /var/log/cluster-os /dev/shm/out
 
     initctl start --pid $! crontab-2
     await_line /dev/shm/out '| nightly'
-    within 30 prints '^on  *up' initctl status --pid $!
-    prints '^not  *skipped' initctl status --pid $!
+    within 30 output_matches '^on  *up' initctl status --pid $!
+    output_matches '^not  *skipped' initctl status --pid $!
     [ "$(initctl stop --wait --pid $! 'worker-*' | sort | xargs)" = 'worker-1 is off worker-2 is off' ]
 }
 
@@ -173,10 +173,10 @@ command=sh -c 'sleep 1000 & echo $$ >>runs; sleep 1.1; mkdir once || wait'
 autorestart=true
 END
     initctl run '*.conf' >out 2>&1 &
-    within 20 prints '^2 ' wc -l runs
+    within 20 output_matches '^2 ' wc -l runs
     # The new program must not take the name of the running unit.
     printf '[program:Worker]\ncommand=sleep 1000\n' >2.conf
-    prints '^Worker: added' supervisorctl update
+    output_matches '^Worker: added' supervisorctl update
     [ "$(supervisorctl pid worker)" = "$(sed -n 2p runs)" ]
 }
 
@@ -196,17 +196,17 @@ rotated_tail() {
     supervisord -c s.conf
     await_state a EXITED
     initctl stop --wait log-files
-    prints 02048 supervisorctl tail a
+    output_matches 02048 supervisorctl tail a
 }
 
 reload() {
     printf '[unix_http_server]\nfile=sock\n[program:a]\ncommand=sleep 1000\n' >s.conf
     supervisord -c s.conf
-    prints 'another supervisord' supervisord -c s.conf
+    output_matches 'another supervisord' supervisord -c s.conf
 
     printf '[program:b]\ncommand=sleep 1000\n' >>s.conf
     initctl check s.conf >units.toml
-    prints '^2 units' initctl check units.toml
+    output_matches '^2 units' initctl check units.toml
     initctl reload
     await_state b RUNNING
 
@@ -219,8 +219,8 @@ reload() {
     [ "$(supervisorctl pid a)" != "$before" ]
 
     echo 'autostart=perhaps' >>s.conf
-    prints 's.conf:9: ' supervisorctl update
-    prints 's.conf:9: ' initctl reload
+    output_matches 's.conf:9: ' supervisorctl update
+    output_matches 's.conf:9: ' initctl reload
     supervisorctl status
 }
 
@@ -273,7 +273,7 @@ END
     supervisorctl start other
     await_line other '^50000'
     seq 50000 | cmp - other
-    within 30 prints 020000 supervisorctl tail noisy stderr
+    within 30 output_matches 020000 supervisorctl tail noisy stderr
 
     cat errors >>copy &
     await_line copy 'stderr was not read'
@@ -301,7 +301,7 @@ copied_fifo() {
     await_line got line
     await_state a EXITED
     supervisorctl start a
-    within 30 prints '^2 ' wc -l got
+    within 30 output_matches '^2 ' wc -l got
 }
 
 # logd is the daemon behind /dev/log.
@@ -325,7 +325,7 @@ END
     for text in '^shown' 'supervisord.* a '{1,2}'$' 'INFO success: a'; do await_line out "$text"; done
     await_line a.out shown
     await_line a.err 2
-    prints '^0$' grep -c 'supervisord: warning' out
+    output_matches '^0$' grep -c 'supervisord: warning' out
 }
 
 pid_proxy() {
@@ -347,7 +347,7 @@ pid_proxy() {
     # shellcheck disable=SC2016 # the variable is the wrapper's
     initctl pidproxy -- none sh -c 'trap "echo USR1 >early; exit" USR1; kill -USR1 $PPID; while :; do sleep 0.1; done'
     await_line early USR1
-    prints ':.0*$' initctl pidproxy -- none grep SigBlk /proc/self/status
+    output_matches ':.0*$' initctl pidproxy -- none grep SigBlk /proc/self/status
 }
 
 debug_log() {
@@ -374,18 +374,18 @@ END
     await_line out sock
     [ "$(<out)" = 'C.UTF-8 supervisord /run/bin/supervisord /run/supervisor.sock' ]
     chmod 666 /run/supervisor.sock
-    within 30 prints RUNNING setpriv --reuid 12345 supervisorctl status
+    within 30 output_matches RUNNING setpriv --reuid 12345 supervisorctl status
 }
 
 instances() {
     printf '[program:a]\ncommand=cat\nstartsecs=0\n' >a.conf
     printf '[supervisord]\nuser=nobody\n[program:b]\ncommand=cat\nstartsecs=0\n' >b.conf
     for name in a b; do supervisord -n -c $name.conf >$name.out 2>&1 & done
-    for name in a b; do within 30 prints "^$name .*RUNNING" supervisorctl -c $name.conf status; done
-    prints '^b: stopped' supervisorctl -c b.conf <<<'stop b'
+    for name in a b; do within 30 output_matches "^$name .*RUNNING" supervisorctl -c $name.conf status; done
+    output_matches '^b: stopped' supervisorctl -c b.conf <<<'stop b'
     supervisorctl -c b.conf shutdown
     wait $!
-    prints 'unable to reach' supervisorctl -c b.conf shutdown
+    output_matches 'unable to reach' supervisorctl -c b.conf shutdown
     await_state a RUNNING
 }
 
@@ -459,14 +459,14 @@ socket() {
     supervisord -c s.conf
     # The socket has the configured owner and mode, and no TCP port is open: /proc/net/tcp has only its heading.
     [ "$(stat -c '%u %g %a' sock) $(wc -l </proc/net/tcp)" = '12345 7 760 1' ]
-    prints '^a: stopped' as 12345 unix:///run/app/sock stop a
-    prints 'ermission denied' as 12346 unix:///run/app/sock status
+    output_matches '^a: stopped' as 12345 unix:///run/app/sock stop a
+    output_matches 'ermission denied' as 12346 unix:///run/app/sock status
 
     printf '[inet_http_server]\nport=127.0.0.1:9001\nusername=a\npassword=b\n' >>s.conf
     supervisorctl reload
-    within 30 prints RUNNING as 12346 http://127.0.0.1:9001 -u a -p b status
-    prints 'refuses the login' as 12346 http://127.0.0.1:9001 -u a -p c status
-    prints 'refuses the login' as 12346 http://127.0.0.1:9001 status
+    within 30 output_matches RUNNING as 12346 http://127.0.0.1:9001 -u a -p b status
+    output_matches 'refuses the login' as 12346 http://127.0.0.1:9001 -u a -p c status
+    output_matches 'refuses the login' as 12346 http://127.0.0.1:9001 status
 
     # A hundred clients that never finish their requests must not block others.
     local silent
@@ -474,10 +474,10 @@ socket() {
         exec {silent}<>/dev/tcp/127.0.0.1/9001
         printf POST >&"$silent"
     done
-    prints '^HTTP/1.1 413' post $((1 << 20 | 1)) ''
-    prints '^HTTP/1.1 400' post 3 '<a>'
-    prints '^HTTP/1.1 400' post 150000 "$(printf '%.0s<a>' {1..50000})"
-    prints '<string>RUNNING<' call supervisor.getAllProcessInfo
+    output_matches '^HTTP/1.1 413' post $((1 << 20 | 1)) ''
+    output_matches '^HTTP/1.1 400' post 3 '<a>'
+    output_matches '^HTTP/1.1 400' post 150000 "$(printf '%.0s<a>' {1..50000})"
+    output_matches '<string>RUNNING<' call supervisor.getAllProcessInfo
 }
 
 # `call METHOD [VALUE...]` sends a call, and prints the response.
@@ -506,12 +506,12 @@ long_call() {
     await_line up .
     call supervisor.stopProcess a >/dev/null &
     await_state a STOPPING
-    prints NOT_RUNNING call supervisor.stopProcess a
+    output_matches NOT_RUNNING call supervisor.stopProcess a
 
     sed -i s/password=b/password=c/ s.conf
     initctl reload
-    within 30 prints STOPPING as 12346 http://127.0.0.1:9001 -u a -p c status
-    prints '^HTTP/1.1 401' call supervisor.getState
+    within 30 output_matches STOPPING as 12346 http://127.0.0.1:9001 -u a -p c status
+    output_matches '^HTTP/1.1 401' call supervisor.getState
 }
 
 # Two kinds of small request could take much memory: many reads of a log in one multicall, and many XML namespaces.
@@ -523,8 +523,8 @@ costly_calls() {
         <name>params</name><value><array><data><value>0</value><value>0</value></data></array></value></member></struct></value>'
     call system.multicall "<array><data>$read$read$read</data></array>" >out
     [ "$(grep -cx 300000 out) $(grep -c 'too large' out)" = '2 1' ]
-    prints '^HTTP/1.1 400' call supervisor.getState '<string xmlns:a="'{1..17}'"/>'
-    prints RUNNING call supervisor.getState 'xmlns:a='{1..17}
+    output_matches '^HTTP/1.1 400' call supervisor.getState '<string xmlns:a="'{1..17}'"/>'
+    output_matches RUNNING call supervisor.getState 'xmlns:a='{1..17}
 }
 
 # Each log has 40 MB, in lines of 1000 bytes. The program writes whole lines, because logd ends a line at a pause.
@@ -539,10 +539,10 @@ stdout_logfile_maxbytes=100MB
 END
     seq -f %0999g 40000 >log
     supervisord -c s.conf
-    within "$generous" prints 040000 supervisorctl tail a
-    prints '>020000<' call supervisor.readLog 19999993 6
-    prints '>020000<' call supervisor.readProcessStdoutLog a 19999993 6
-    prints '040000$' call supervisor.readProcessStdoutLog a -50000 0
+    within "$generous" output_matches 040000 supervisorctl tail a
+    output_matches '>020000<' call supervisor.readLog 19999993 6
+    output_matches '>020000<' call supervisor.readProcessStdoutLog a 19999993 6
+    output_matches '040000$' call supervisor.readProcessStdoutLog a -50000 0
     call supervisor.tailProcessStdoutLog a 0 7 >out
     [ "$(grep -c -e '>040000$' -e '<int>40000000<' out)" = 2 ]
     # The server's peak memory, in kB, stays far below the size of one log.
@@ -556,7 +556,7 @@ crash_during_reload() {
     call supervisor.restart
     await_state a STOPPING
     kill -KILL "$(unit_pid supervisor-server)"
-    within 30 prints STOPPING call supervisor.getProcessInfo a
+    within 30 output_matches STOPPING call supervisor.getProcessInfo a
     kill -KILL "$(<up)"
     await_state a RUNNING
 }
@@ -580,7 +580,7 @@ END
     supervisord -n -s -c s.conf 2>&1 | { within "$generous" test -e go && cat >out; } &
     await_line pid .
     await_line "/proc/$(<pid)/stat" '(seq) S'
-    for _ in 1 2 3; do prints '<boolean>1' call supervisor.sendRemoteCommEvent a b; done
+    for _ in 1 2 3; do output_matches '<boolean>1' call supervisor.sendRemoteCommEvent a b; done
     touch go
     await_line out 050000
 }
@@ -601,7 +601,7 @@ reload_by_a_program() {
     supervisord -c s.conf
     await_line a again
     await_state a RUNNING
-    prints '"restarts": *1' initctl status --json a
+    output_matches '"restarts": *1' initctl status --json a
 }
 
 crontab_and_procfile() {
@@ -622,8 +622,8 @@ crontab_and_procfile() {
     [ ! -e backup ]
 }
 
-# `lacks FILE PATTERN` succeeds if no line of FILE matches.
-lacks() { ! grep "$2" "$1" >&2 || because "$1 has $2" >&2; }
+# `file_lacks FILE PATTERN` succeeds if no line of FILE matches.
+file_lacks() { ! grep "$2" "$1" >&2 || because "$1 has $2" >&2; }
 
 own_lines() {
     empty_dev
@@ -646,11 +646,11 @@ END
     kill "$(children $!)"
     wait $!
     for text in 'started with pid 1$' 'WARN received SIGTERM indicating exit request' 'stopped: web'; do await_line out "$text"; done
-    lacks out 'warn.*worker\|cgroup'
+    file_lacks out 'warn.*worker\|cgroup'
 
     CLUSTEROS_LOG=json supervisord -n -c s.conf >out 2>errors &
     await_line out '"level":"info","message":"success: web entered RUNNING'
-    lacks out '^[^{]'
+    file_lacks out '^[^{]'
 }
 
 nobody=(setpriv --reuid 65534 --regid 65534 --clear-groups)
@@ -680,8 +680,8 @@ END
 # `restart_after_a_crash COUNT` kills the program, and waits for that number of starts, and for the event.
 restart_after_a_crash() {
     kill "$(tail -n 1 starts)"
-    within 30 prints "^$1 " wc -l a.log
-    within 30 prints "^$(($1 - 1)) " wc -l events
+    within 30 output_matches "^$1 " wc -l a.log
+    within 30 output_matches "^$(($1 - 1)) " wc -l events
     await_state a RUNNING
     "${nobody[@]}" initctl status
 }
@@ -729,7 +729,7 @@ given_away_before() {
     for count in 1 2 3 4; do
         chown -R nobody /run /tmp
         start_with_log_file
-        within 30 prints "^$count " wc -l a.log
+        within 30 output_matches "^$count " wc -l a.log
         initctl status
         # The runtime directory must be in /dev/shm: the owner of /run and /tmp could rename it in those.
         [ "$(find /run /tmp /dev/shm -maxdepth 1 -name 'initctl-run-*' -printf %h)" = /dev/shm ]
@@ -748,7 +748,7 @@ given_away_later() {
         $change /run || true
         supervisorctl restart a
         count=$((count + 1))
-        within 30 prints "^$count " wc -l a.log
+        within 30 output_matches "^$count " wc -l a.log
         [ "$(stat -c '%u %a' /run/initctl-run-*)" = '0 700' ]
     done
 
@@ -761,11 +761,11 @@ given_away_later() {
 made_readable() {
     printf '[program:a]\ncommand=sh -c "echo kept; exec cat"\nstdout_logfile=AUTO\nstderr_logfile=a.err\n' >s.conf
     supervisord -n -c s.conf >out 2>&1 &
-    within 30 prints kept supervisorctl tail a
+    within 30 output_matches kept supervisorctl tail a
 
     chmod -R g+rX /run || true
-    within 30 prints 700 stat -c %a /run/initctl-run-*
-    prints kept supervisorctl tail a
+    within 30 output_matches 700 stat -c %a /run/initctl-run-*
+    output_matches kept supervisorctl tail a
 }
 
 replaced_table() {
@@ -870,7 +870,7 @@ few_capabilities() {
     chmod 755 /run
     printf '[supervisord]\nuser=nobody\n[program:a]\ncommand=cat\nstartsecs=0\n' >s.conf
     "${root[@]}" supervisord -n -c s.conf >out 2>&1 &
-    within 30 prints RUNNING "${root[@]}" supervisorctl status
+    within 30 output_matches RUNNING "${root[@]}" supervisorctl status
     "${root[@]}" supervisorctl shutdown
     wait $!
     [ -z "$(find /tmp /dev/shm -mindepth 1)" ]
@@ -893,15 +893,15 @@ lose_directories() {
         chown -R 12345 $directory || true
         kill "$(tail -n 1 a.log)"
         count=$((count + 1))
-        within 30 prints "^$count " wc -l a.log
+        within 30 output_matches "^$count " wc -l a.log
         # The server writes this line, so it has followed the status.
-        within 30 prints "^$count$" grep -c 'success: a' s.log
+        within 30 output_matches "^$count$" grep -c 'success: a' s.log
         await_state a RUNNING
     done
 
     printf '[program:b]\ncommand=sh -c "echo kept; exec cat"\nstdout_logfile=AUTO\nstderr_logfile=b.err\nstartsecs=0\n' >>s.conf
     supervisorctl update
-    within 30 prints kept supervisorctl tail b
+    within 30 output_matches kept supervisorctl tail b
     within 30 "$@" initctl status
 
     kill $!
@@ -956,14 +956,14 @@ given_away_after_kills() {
 prompt_calls() {
     with_port <<<$'[program:a]\ncommand=sh -c "until [ -e go ]; do sleep 0.1; done; echo line; exec cat"'
     supervisord -n -c s.conf >out 2>&1 &
-    within 30 prints '<string>RUNNING<' call supervisor.getProcessInfo a
+    within 30 output_matches '<string>RUNNING<' call supervisor.getProcessInfo a
     kill -STOP $!
-    within 30 prints 'uptime 0:00:0[3-9]\|uptime 0:00:[1-5]' call supervisor.getProcessInfo a
+    within 30 output_matches 'uptime 0:00:0[3-9]\|uptime 0:00:[1-5]' call supervisor.getProcessInfo a
     kill -CONT $!
 
     kill -STOP "$(unit_pid logd)"
     touch go
-    within "$generous" prints 'logd: it makes no progress' supervisorctl status
+    within "$generous" output_matches 'logd: it makes no progress' supervisorctl status
 }
 
 # memmon gets a tick, asks for the processes, and restarts one by XML-RPC.
@@ -988,7 +988,7 @@ END
     supervisord
     await_state a RUNNING
     PYTHONUNBUFFERED=1 /usr/bin/supervisorctl tail -f a >followed &
-    within "$generous" prints '^[2-9] ' wc -l starts
+    within "$generous" output_matches '^[2-9] ' wc -l starts
     await_line followed "$(tail -n 1 starts)"
 
     local before

@@ -28,7 +28,7 @@ stop_keeps_pods() {
 }
 
 # Prints what pods have on node K, one thing per line.
-leftovers() {
+traces_of_pods() {
     # shellcheck disable=SC2016 # the node's shell expands it
     on "$1" sh -c 'ps -o comm | grep -E "^(containerd|httpd|sleep|kube)"
         ls -d /sys/class/net/cni0 /sys/class/net/flannel.1 /sys/class/net/veth* /run/netns/cni-* \
@@ -44,7 +44,7 @@ is_available() {
 
 stop_of_pods_leaves_nothing() {
     local kind before
-    before=$(leftovers 3)
+    before=$(traces_of_pods 3)
     for kind in containerd-shim httpd cni0 flannel.1 netns cbr0 kubepods /run/k3s /kubelet/pods :KUBE- :FLANNEL-; do
         grep -qF "$kind" <<<"$before" || because "there is no $kind to remove: $before" || return
     done
@@ -52,7 +52,7 @@ stop_of_pods_leaves_nothing() {
     on 3 iptables -t nat -N MINE || return
     on 3 initctl stop k3s-pods || return
     within "$generous" unit_is 3 k3s-pods off || return
-    [ -z "$(leftovers 3)" ] || because "left: $(leftovers 3)" || return
+    [ -z "$(traces_of_pods 3)" ] || because "left: $(traces_of_pods 3)" || return
     on 3 iptables -t nat -X MINE &&
         unit_is 3 wg0 up ||
         because "it took away what is not the pods'" || return

@@ -5,13 +5,13 @@
 saved=$LAB_STATE/node2/rancher/lib/saved
 
 is_cordoned() { [ "$(kube get node "node$1" -o 'jsonpath={.spec.unschedulable}')" = true ]; }
-uid_of() { kube get pod "$1" -o 'jsonpath={.metadata.uid}'; }
+uid_of_pod() { kube get pod "$1" -o 'jsonpath={.metadata.uid}'; }
 
 # `last_drain K` prints what node K's last drain has logged.
 last_drain() { grep -E 'drained node|unable to move|no pods to move' "$LAB_STATE/node$1/console.log" | tail -n 1; }
 
-# `holds FILE WORDS` succeeds if the pods of node2 have written exactly these lines to FILE.
-holds() { [ "$(paste -sd ' ' "$saved/$1")" = "$2" ] || because "$1 has '$(paste -sd ' ' "$saved/$1")', not '$2'"; }
+# `saved_lines_are FILE WORDS` succeeds if the pods of node2 have written exactly these lines to FILE.
+saved_lines_are() { [ "$(paste -sd ' ' "$saved/$1")" = "$2" ] || because "$1 has '$(paste -sd ' ' "$saved/$1")', not '$2'"; }
 
 all_pods_are_ready() { kube wait pods --all --for=condition=Ready --timeout=5s; }
 
@@ -21,8 +21,8 @@ nodes_reach_each_other() {
     all_answer 3 probe
 }
 
-# `is_back K` waits until node K has uncordoned itself, and its pods are reachable.
-is_back() {
+# `await_uncordon K` waits until node K has uncordoned itself, and its pods are reachable.
+await_uncordon() {
     within "$generous" unit_is "$1" k3s-node 'done' ||
         because "k3s-node on node$1 is $(unit "$1" k3s-node state)" || return
     ! is_cordoned "$1" || because "node$1 is still cordoned" || return
@@ -47,14 +47,14 @@ everything_on_node2() {
     eventually "$generous" nodes_reach_each_other
 }
 
-restart() {
+stop_and_start_node() {
     lab stop "$1" || return
     [ "$(<"$LAB_STATE/node$1/exit")" = 0 ] || because "node$1 has exited with $(<"$LAB_STATE/node$1/exit")" || return
     # The API is off with node1.
     [ "$1" = 1 ] || kube wait pods -l app=probe --field-selector "spec.nodeName=node$1" --for=condition=Ready=false --timeout=0 ||
         because "the DaemonSet's pod on node$1 still gets requests" || return
     lab start "$1" || return
-    is_back "$1"
+    await_uncordon "$1"
 }
 
 # `loses_no_request K CLIENT` stops and starts node K, while node CLIENT sends 20 requests a second to the Service.
@@ -64,7 +64,7 @@ loses_no_request() {
     eventually "$generous" get "$2" "$address" || because "node$2 does not reach the Service" || return
     nsenter -t "$(pid1 "$2")" -n "$bed_sources/requests.pl" "$address" >"$log" &
     client=$!
-    within "$generous" grep -q . "$log" && restart "$1" || status=1
+    within "$generous" grep -q . "$log" && stop_and_start_node "$1" || status=1
     end_jobs "$client"
     echo "node$1: $(grep -c '^ok$' "$log") requests answered; $(last_drain "$1")"
     [ "$status" = 0 ] || return
@@ -82,13 +82,13 @@ pods_are_named() {
 }
 
 slow_pods_have_saved() {
-    holds mover saved || return
-    holds solo 'hook term saved' || return
-    holds http hook
+    saved_lines_are mover saved || return
+    saved_lines_are solo 'hook term saved' || return
+    saved_lines_are http hook
 }
 
 pods_that_stayed_run_again() {
-    [ "$(uid_of solo) $(uid_of db-0)" = "$1" ] || because "solo or db-0 was deleted" || return
+    [ "$(uid_of_pod solo) $(uid_of_pod db-0)" = "$1" ] || because "solo or db-0 was deleted" || return
     # In the next drains it would only take time.
     kube delete deployment mover --wait=false
 }
@@ -149,7 +149,7 @@ saved_without_api() {
     on 1 initctl stop k3s || return
     within "$generous" unit_is 1 k3s off || return
     lab stop 2 || return
-    holds solo 'hook term saved'
+    saved_lines_are solo 'hook term saved'
 }
 
 owners_cordon_stays() {
@@ -171,7 +171,7 @@ uncordoned_after_power_cut() {
     is_cordoned 3 || return
     bed_kill 3 || return
     lab start 3 || return
-    is_back 3
+    await_uncordon 3
 }
 
 no_pods() { [ -z "$(kube get pods -o name)" ]; }
@@ -185,7 +185,7 @@ remove_workloads() {
 
 check drain-everything-is-on-node2 everything_on_node2
 [ "$failed" = 0 ] || return
-stayers="$(uid_of solo) $(uid_of db-0)"
+stayers="$(uid_of_pod solo) $(uid_of_pod db-0)"
 check drain-an-agent-with-both-replicas-loses-no-request loses_no_request 2 3
 check drain-pods-with-local-volumes-are-named pods_are_named
 check drain-slow-pods-have-saved slow_pods_have_saved

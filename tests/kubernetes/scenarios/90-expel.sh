@@ -1,7 +1,7 @@
 # Nodes leave Kubernetes and the mesh. This scenario is the last, since they do not come back.
 # shellcheck shell=bash disable=SC2154
 
-nodes_are() { [ "$(kube get nodes -o 'jsonpath={.items[*].metadata.name}')" = "$1" ]; }
+node_names_are() { [ "$(kube get nodes -o 'jsonpath={.items[*].metadata.name}')" = "$1" ]; }
 
 the_only_server_stays() {
     refuses 'would stop' on 3 node-agent expel node1 &&
@@ -12,7 +12,7 @@ the_only_server_stays() {
 expel_deletes_the_node() {
     on 2 node-agent expel node3 || return
     # This wait is shorter than the five minutes after which the server would check anyway.
-    eventually 60 nodes_are 'node1 node2' || because "the nodes are: $(kube get nodes)" || return
+    eventually 60 node_names_are 'node1 node2' || because "the nodes are: $(kube get nodes)" || return
     eventually "$generous" is_ready 2 || because "node2 is not Ready with the new key"
 }
 
@@ -43,7 +43,7 @@ remove_completes_by_itself() {
     ! grep on-node1 "$said" || because "a volume of node1 is named" || return
     # This wait is shorter than the five minutes after which the server would check anyway.
     eventually 240 grep -q ' node2$' "$LAB_STATE/node1/lib/expelled" || because "$(on 1 node-agent status)" || return
-    nodes_are node1 || because "the nodes are: $(kube get nodes)"
+    node_names_are node1 || because "the nodes are: $(kube get nodes)"
 }
 
 check the-only-server-stays the_only_server_stays

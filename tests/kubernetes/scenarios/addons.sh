@@ -7,10 +7,10 @@
 
 coredns=k8s-app=kube-dns traefik=app.kubernetes.io/name=traefik
 
-system() { kube --namespace=kube-system "$@"; }
+kube_system() { kube --namespace=kube-system "$@"; }
 run_on() { [[ $(replicas "$coredns") == "$1" && $(replicas "$traefik") == "$1" ]]; }
 # Fails the check, and shows where the pods are.
-fail_with_pods() { because "the pods are: $(system get pods -o wide)"; }
+fail_with_pods() { because "the pods are: $(kube_system get pods -o wide)"; }
 
 both_are_spread() {
     { eventually 240 are_apart "$coredns" && eventually 120 are_apart "$traefik"; } || fail_with_pods
@@ -19,19 +19,19 @@ both_are_spread() {
 # A server checks the add-ons soon after its node-agent starts, and otherwise perhaps only after ten minutes. So
 # `hasten` restarts the agent, and the waits for its work are shorter than ten minutes.
 hasten() { on 1 initctl restart node-agent; }
-changes() { grep -cE 'CoreDNS|Traefik' <<<"$(on 1 initctl logs node-agent)"; }
+count_repairs() { grep -cE 'CoreDNS|Traefik' <<<"$(on 1 initctl logs node-agent)"; }
 
-is_newer() { [ "$(system get pods -l "$1" -o 'jsonpath={.items[*].metadata.annotations.release}')" = 'newer newer' ]; }
+pods_are_newer() { [ "$(kube_system get pods -l "$1" -o 'jsonpath={.items[*].metadata.annotations.release}')" = 'newer newer' ]; }
 
 # Neither Deployment needs a repair by the server.
 an_upgrade_keeps_them() {
     local before files=$LAB_STATE/node1/rancher/lib/k3s/data/parts/node
-    before=$(changes)
+    before=$(count_repairs)
     sed -i 's/^    metadata: {labels: /    metadata: {annotations: {release: newer}, labels: /' "$files"/{addons/coredns,chart/traefik}.yaml
     on 1 initctl restart k3s --wait=300 &&
-        eventually "$generous" is_newer "$coredns" &&
-        eventually "$generous" is_newer "$traefik" || fail_with_pods || return
-    [ "$(changes)" = "$before" ] || because "the server has had to repair them" || return
+        eventually "$generous" pods_are_newer "$coredns" &&
+        eventually "$generous" pods_are_newer "$traefik" || fail_with_pods || return
+    [ "$(count_repairs)" = "$before" ] || because "the server has had to repair them" || return
     hasten || return
     both_are_spread
 }
@@ -64,7 +64,7 @@ one_node_runs_one() {
 }
 
 configure_traefik() {
-    system apply -f - <<'END'
+    kube_system apply -f - <<'END'
 apiVersion: helm.cattle.io/v1
 kind: HelmChartConfig
 metadata: {name: traefik}
@@ -79,15 +79,15 @@ the_owners_config_stays() {
         on 2 initctl start k3s k3s-node --wait=300 &&
         hasten &&
         eventually 240 are_apart "$coredns" || fail_with_pods || return
-    [ "$(system get helmchartconfig traefik -o 'jsonpath={.spec.valuesContent}')" = 'deployment: {replicas: 1}' ]
+    [ "$(kube_system get helmchartconfig traefik -o 'jsonpath={.spec.valuesContent}')" = 'deployment: {replicas: 1}' ]
 }
 
 the_owners_scale_stays() {
-    system scale deployment coredns --replicas=1 || return
-    system delete helmchartconfig traefik || return
+    kube_system scale deployment coredns --replicas=1 || return
+    kube_system delete helmchartconfig traefik || return
     hasten || return
     eventually 240 are_apart "$traefik" || fail_with_pods || return
-    [ "$(system get deployment coredns -o 'jsonpath={.spec.replicas}')" = 1 ]
+    [ "$(kube_system get deployment coredns -o 'jsonpath={.spec.replicas}')" = 1 ]
 }
 
 node3_is_back() { on 3 initctl start k3s k3s-node --wait=300 && eventually "$generous" is_ready 3; }

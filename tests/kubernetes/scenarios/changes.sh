@@ -15,8 +15,8 @@ writer=''
 root_of() { echo "/proc/$(pid1 "$1")/root"; }
 login() { echo "login: {ssh_authorized_keys: ['$(<"$owner_key.pub")']}"; }
 
-# `become_machine K` gives node K the units of a machine. The unit `boot` puts in place what /init would.
-become_machine() {
+# `give_machine_units K` gives node K the units of a machine. The unit `boot` puts in place what /init would.
+give_machine_units() {
     local etc=$LAB_STATE/node$1/etc state
     state=$(root_of "$1")/appliance
     mkdir -p "$state/config" || return
@@ -36,8 +36,8 @@ become_machine() {
     printf '[unit.%s]\nneeds = ["boot"]\n' identity node-yaml k3s-binary >>"$etc/units.d/machine.toml"
 }
 
-# `release VERSION [COMMAND]` writes a k3s to each server, whose start runs COMMAND first.
-release() {
+# `write_k3s VERSION [COMMAND]` writes a k3s to each server, whose start runs COMMAND first.
+write_k3s() {
     tee "$(root_of 1)/k3s-$1" "$(root_of 2)/k3s-$1" >"$(root_of 3)/k3s-$1" <<END
 #!/bin/sh
 [ "\$*" != --version ] || exec echo 'k3s version v$1+k3s1'
@@ -46,8 +46,8 @@ exec /var/lib/rancher/k3s/data/parts/node/k3s "\$@"
 END
 }
 
-# `apply LINE...` signs and applies a cluster.yaml, and sets `version`.
-apply() {
+# `apply_cluster_yaml LINE...` signs and applies a cluster.yaml, and sets `version`.
+apply_cluster_yaml() {
     local file=$checks/cluster.yaml
     printf '%s\n' "$(login)" "$@" >"$file"
 
@@ -62,7 +62,7 @@ apply() {
 share() {
     local sum
     sum=$(sha256sum <"$(root_of 1)/k3s-$1" | cut -c 1-64)
-    apply "roles: {capabilities: {k3s_binary: {source: /k3s-$1, sha256: '$sum'}}}" "${2:-}"
+    apply_cluster_yaml "roles: {capabilities: {k3s_binary: {source: /k3s-$1, sha256: '$sum'}}}" "${2:-}"
 }
 
 # --- the stream of requests ----------------------------------------------------------------------------------------
@@ -94,12 +94,12 @@ stream() {
     done
 }
 
-writes() { grep -cx ok "$checks/stream"; }
-has_writes() { [ "$(writes)" -ge "$1" ]; }
+count_writes() { grep -cx ok "$checks/stream"; }
+has_writes() { [ "$(count_writes)" -ge "$1" ]; }
 
 # `api_goes_on N` waits for N more writes, and fails if one was ever lost.
 api_goes_on() {
-    eventually "$generous" has_writes $(($(writes) + $1)) ||
+    eventually "$generous" has_writes $(($(count_writes) + $1)) ||
         because "the stream has stopped: $(tail -n 1 "$checks/stream")" || return
     ! grep -B 3 ^lost "$checks/stream"
 }
@@ -108,11 +108,11 @@ api_goes_on() {
 
 machines() {
     ssh-keygen -q -t ed25519 -N '' -f "$owner_key" || return
-    become_machine 1 || return
-    become_machine 2 || return
-    become_machine 3 || return
+    give_machine_units 1 || return
+    give_machine_units 2 || return
+    give_machine_units 3 || return
 
-    apply || return
+    apply_cluster_yaml || return
     web_up web 2 || return
     all_log "$version is applied" 2 3 || return
 
@@ -124,7 +124,7 @@ machines() {
 
 # `tried_by TEXT` prints how many servers have started k3s with that version or option.
 tried_by() { grep -lsF -e "$1" "$LAB_STATE"/node[123]/rancher/lib/starts | wc -l; }
-has_logged() { grep -qE "$2" "$LAB_STATE/node$1/log/node-agent.log"; }
+agent_log_has() { grep -qE "$2" "$LAB_STATE/node$1/log/node-agent.log"; }
 
 runs_kept() {
     unit_is "$1" k3s up || return
@@ -150,7 +150,7 @@ all_log() {
     local k
     for k in "${@:2}"; do
         # This wait is shorter than the 20 minutes after which a node's turn that hangs is given up.
-        eventually 900 has_logged "$k" "$1" || because "node$k lacks '$1': $(on "$k" node-agent status)" || return
+        eventually 900 agent_log_has "$k" "$1" || because "node$k lacks '$1': $(on "$k" node-agent status)" || return
     done
 }
 
@@ -179,7 +179,7 @@ stops_at_one() {
 good_k3s() {
     local share_command=$1
     kept=$2
-    release "$kept" || return
+    write_k3s "$kept" || return
     "$share_command" "$kept" || return
     all_log "$version is applied" 1 2 3 || return
     all_work || return
@@ -189,7 +189,7 @@ good_k3s() {
 
 broken_k3s() {
     local share_command=$1 broken=$2
-    release "$broken" 'exit 1' || return
+    write_k3s "$broken" 'exit 1' || return
     "$share_command" "$broken" || return
     stops_at_one "k3s-$broken"
 }
@@ -208,5 +208,5 @@ step changes-a-broken-k3s-stops-at-one broken_k3s share 1.34.6
 step changes-a-wrong-option-stops-at-one wrong_option share unknown-option
 step changes-a-good-k3s-reaches-all good_k3s share 1.34.7
 if [ -n "$writer" ]; then
-    kill "$writer" && echo "# the API has taken $(writes) writes"
+    kill "$writer" && echo "# the API has taken $(count_writes) writes"
 fi

@@ -12,9 +12,9 @@ finding() {
         <<<"$(on "$1" node-agent status --json)"
 }
 
-# `shows K KIND PATTERN` checks that a finding is posted, and that `status` and `nodes` on node K show it. It waits for
-# the post first, because these two commands make a server inspect the cluster.
-shows() {
+# `finding_shows K KIND PATTERN` checks that a finding is posted, and that `status` and `nodes` on node K show it. It
+# waits for the post first, because these two commands make a server inspect the cluster.
+finding_shows() {
     is_posted 240 ".*$3" || return
     eventually "$generous" finding "$@" &&
         eventually "$generous" agent_prints "$1" status "$3" ||
@@ -57,10 +57,10 @@ things_break() {
 
 workloads_show() {
     is_posted 240 '.*default/shop .*keeps exiting .Error, exit status 3' || return
-    shows 1 workload 'CronJob default/backup has failed' || return
-    shows 1 workload 'Deployment default/shop has 0 of 1 pods ready' || return
-    shows 1 workload 'StatefulSet default/db has 0 of 1 .*Pending.*selector' || return
-    shows 1 workload 'DaemonSet default/daemon has 0 of 3 .*Image' || return
+    finding_shows 1 workload 'CronJob default/backup has failed' || return
+    finding_shows 1 workload 'Deployment default/shop has 0 of 1 pods ready' || return
+    finding_shows 1 workload 'StatefulSet default/db has 0 of 1 .*Pending.*selector' || return
+    finding_shows 1 workload 'DaemonSet default/daemon has 0 of 3 .*Image' || return
     on 1 node-agent status --check
 }
 
@@ -70,7 +70,7 @@ remedies_work_as_typed() {
     eventually "$generous" remedy_prints db FailedScheduling
 }
 
-a_budget_with_a_finished_pod_shows() { shows 1 kubernetes 'never allows an eviction.*default/tight'; }
+a_budget_with_a_finished_pod_shows() { finding_shows 1 kubernetes 'never allows an eviction.*default/tight'; }
 
 the_annotation_excludes() {
     is_not_posted '.*excluded-' || return
@@ -97,7 +97,7 @@ etcd_alarm() {
 a_full_etcd_shows() {
     etcd_alarm ACTIVATE || return
     refuses 'space exceeded' kube create configmap note || return
-    shows 1 etcd 'etcd takes no writes' || return
+    finding_shows 1 etcd 'etcd takes no writes' || return
     etcd_alarm DEACTIVATE || return
     recovers 'etcd takes no writes'
 }
@@ -107,7 +107,7 @@ a_certificate_shows() {
     local age=$LAB_STATE/node1/rancher/etc/k3s/certificate-age
     echo 355 >"$age" || return
     on 2 initctl restart k3s || return
-    shows 2 certificates 'k3s certificate .* expires in 9 days' || return
+    finding_shows 2 certificates 'k3s certificate .* expires in 9 days' || return
     rm "$age" || return
     on 2 initctl restart k3s || return
     recovers 'k3s certificate'
@@ -117,7 +117,7 @@ no_agent_is_blamed_for_the_server() {
     : >"$posts"
     bed_kill 1 || return
     is_posted 240 'node1: missing' || return
-    shows 2 k3s 'every k3s server is off' || return
+    finding_shows 2 k3s 'every k3s server is off' || return
     eventually "$generous" refuses 'unable to run pods' on 3 node-agent status --check || return
     lab start 1 || return
     recovers 'in Kubernetes' || return
@@ -159,14 +159,14 @@ a_dead_node_makes_one_post() {
 # The budget holds the removal up.
 a_removal_shows() {
     on 1 node-agent remove node2 &
-    shows 1 removal 'node2 is being removed' || return
+    finding_shows 1 removal 'node2 is being removed' || return
     kube delete pdb/tight deployment/tight || return
     wait $!
 }
 
 only_expel_leaks_the_token() {
     on 1 node-agent expel node3 || return
-    shows 1 leaked_secret 'node3 knows the token of k3s' || return
+    finding_shows 1 leaked_secret 'node3 knows the token of k3s' || return
     ! finding 1 leaked_secret node2
 }
 

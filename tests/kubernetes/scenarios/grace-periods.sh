@@ -8,12 +8,12 @@ storage=/var/lib/rancher/k3s/storage
 slow='stop() { for i in `seq 50`; do echo $i >/data/log; sleep 1; done; echo clean >/data/log; exit; }; trap stop TERM'
 deaf='trap "" TERM'
 
-log_of() { echo "$LAB_STATE/node$1/rancher/lib/k3s/storage/$2/log"; }
+app_log_of() { echo "$LAB_STATE/node$1/rancher/lib/k3s/storage/$2/log"; }
 
 # `app NAME GRACE TRAP K...` runs a StatefulSet on the first of these nodes. Each of them can mount its volume.
 app() {
     local k
-    for k in "${@:4}"; do mkdir -p "$(dirname "$(log_of "$k" "$1")")"; done
+    for k in "${@:4}"; do mkdir -p "$(dirname "$(app_log_of "$k" "$1")")"; done
     kube apply -f - <<END || return
 apiVersion: v1
 kind: PersistentVolume
@@ -53,13 +53,13 @@ spec:
         volumeMounts: [{name: data, mountPath: /data}]
 END
 
-    within "$generous" logs "$4" "$1" up || return
+    within "$generous" app_has_written "$4" "$1" up || return
     kube uncordon node1 node2 node3
 }
 
-# `logs K NAME PATTERN` succeeds if that is what the app has last written on node K.
-logs() { grep -qsx "$3" "$(log_of "$1" "$2")"; }
-ended_cleanly() { logs "$1" "$2" clean || because "$2 was killed after $(cat "$(log_of "$1" "$2")") of its 120 s"; }
+# `app_has_written K NAME PATTERN` succeeds if that is what the app has last written on node K.
+app_has_written() { grep -qsx "$3" "$(app_log_of "$1" "$2")"; }
+ended_cleanly() { app_has_written "$1" "$2" clean || because "$2 was killed after $(cat "$(app_log_of "$1" "$2")") of its 120 s"; }
 
 # The nodes have the shipped timeouts.
 workloads() {
@@ -77,9 +77,9 @@ workloads() {
     app deaf-mover 3 "$deaf" 2 3
 }
 
-# `reports K KEY PODS` succeeds if the findings of node K whose key ends with KEY name exactly PODS. In PODS, commas
-# separate the pods of one finding, and spaces separate the findings.
-reports() {
+# `pod_stops_are K KEY PODS` succeeds if the findings of node K whose key ends with KEY name exactly PODS. In PODS,
+# commas separate the pods of one finding, and spaces separate the findings.
+pod_stops_are() {
     local said
     said=$(jq -nr --arg key "$2" '[input.findings[]? |
         select(.kind == "pod_stop" and (.key | endswith($key))) | [.text | scan("default/([a-z0-9-]+)")[]] | join(",")] | join(" ")' \
@@ -94,7 +94,7 @@ reports() {
 boots() {
     lab start "$1" || return
     within "$generous" unit_is "$1" k3s-node 'done' || return
-    within "$generous" logs "$1" "$2" up
+    within "$generous" app_has_written "$1" "$2" up
 }
 
 agent_waits() {
@@ -104,8 +104,8 @@ agent_waits() {
 }
 
 kills_are_reported() {
-    reports 2 grace-period deaf-0,deaf-mover-0 || return
-    reports 2 cut-short '' || return
+    pod_stops_are 2 grace-period deaf-0,deaf-mover-0 || return
+    pod_stops_are 2 cut-short '' || return
     kube delete statefulset deaf deaf-mover patient --cascade=foreground --timeout=120s
 }
 
@@ -113,10 +113,10 @@ server_waits() {
     lab stop 1 || return
     ended_cleanly 1 db1 || return
     ended_cleanly 1 mover || return
-    within "$generous" logs 3 mover up || because "mover has no replacement while the API is off" || return
+    within "$generous" app_has_written 3 mover up || because "mover has no replacement while the API is off" || return
     boots 1 db1 || return
-    reports 1 grace-period '' || return
-    reports 1 cut-short ''
+    pod_stops_are 1 grace-period '' || return
+    pod_stops_are 1 cut-short ''
 }
 
 # `interrupt SIGNAL PODS` sends that signal to the PID 1 of node2 while db2 stops. After the next boot, the findings
@@ -125,13 +125,13 @@ interrupt() {
     local pid
     pid=$(pid1 2) || return
     kill -TERM "$pid" || return
-    within "$generous" logs 2 db2 '[0-9]*' || return
+    within "$generous" app_has_written 2 db2 '[0-9]*' || return
     kill "-$1" "$pid" || return
     # This wait is shorter than the grace period of db2.
     within 20 test ! -e "/proc/$pid" || because "node2 still waits" || return
     bed_kill 2
     boots 2 db2 || return
-    reports 2 cut-short "$2"
+    pod_stops_are 2 cut-short "$2"
 }
 
 remove_workloads() {
@@ -142,7 +142,7 @@ remove_workloads() {
 
 check grace-workloads workloads
 [ "$failed" = 0 ] || return
-check grace-status-names-the-pod-that-needs-more reports 2 budget patient-0
+check grace-status-names-the-pod-that-needs-more pod_stops_are 2 budget patient-0
 check grace-an-agent-waits-for-its-database agent_waits
 check grace-killed-pods-are-a-finding kills_are_reported
 check grace-the-only-server-waits-for-both-databases server_waits

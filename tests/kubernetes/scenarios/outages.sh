@@ -16,8 +16,8 @@ follow_advice() {
     on 1 sh -c "k3s kubectl ${line##*k3s kubectl }"
 }
 
-is_healthy() { on "$1" node-agent status --check; }
-is_unhealthy() { ! is_healthy "$1"; }
+passes_status_check() { on "$1" node-agent status --check; }
+fails_status_check() { ! passes_status_check "$1"; }
 
 # `tolerant NAME TOLERATIONS` creates a Deployment with one pod.
 tolerant() {
@@ -112,20 +112,20 @@ END
     both_say 3 'TCP port 7946 .*pod default/speaker'
 }
 
-has_no_warning() { ! agent_prints 1 status '^warning'; }
+status_has_no_warning() { ! agent_prints 1 status '^warning'; }
 warnings_end() {
     follow_advice 'a Node ghost' || return
     kube label nodes --all node-role.kubernetes.io/etcd- || return
     kube delete --wait=false service/vpn pod/speaker pdb/db statefulset/db deployment/web service/web || return
-    eventually "$generous" has_no_warning
+    eventually "$generous" status_has_no_warning
 }
 
 deleted_node_returns() {
     kube delete node node2 || return
     both_say 2 "no Node node2.*'initctl restart k3s-pods'" || return
-    is_unhealthy 2 || return
+    fails_status_check 2 || return
     on 2 initctl restart k3s-pods || return
-    eventually "$generous" is_healthy 2 || return
+    eventually "$generous" passes_status_check 2 || return
     runs_a_new_pod registered
 }
 
@@ -139,15 +139,15 @@ restart_kubelet() {
 pressure_is_named() {
     restart_kubelet 'evictionHard: {nodefs.available: 99.9%, memory.available: 99.9%}' || return
     both_say 2 'DiskPressure.*MemoryPressure' || return
-    is_unhealthy 2
+    fails_status_check 2
 }
 
 failing_k3s_is_named() {
     restart_kubelet 'maxPods: -1' || return
     both_say 2 'k3s keeps failing' || return
-    is_unhealthy 2 || return
+    fails_status_check 2 || return
     restart_kubelet || return
-    eventually "$generous" is_healthy 2
+    eventually "$generous" passes_status_check 2
 }
 
 check outage-workloads workloads_on_node2

@@ -12,8 +12,8 @@ all_have_rule() {
     done
 }
 
-# `reaches K L` succeeds if node K reaches node L by WireGuard, and at gossip's TCP port.
-reaches() {
+# `reaches_both_ports K L` succeeds if node K reaches node L by WireGuard, and at gossip's TCP port.
+reaches_both_ports() {
     on "$1" ping -c 1 -W 2 "$(mesh_address "$2")" &&
         in_network_of "$1" timeout 2 bash -c ": </dev/tcp/$lan.1$2/7946"
 }
@@ -25,7 +25,7 @@ mesh_connects_anew() {
         in_network_of "$k" conntrack -F || return
     done
     for k in 1 2 3; do
-        eventually "$generous" reaches "$k" $((k % 3 + 1)) ||
+        eventually "$generous" reaches_both_ports "$k" $((k % 3 + 1)) ||
             because "node$k says: $(on "$k" node-agent peers)" || return
     done
 }

@@ -12,7 +12,7 @@ volume=$LAB_STATE/node2/rancher/lib/database
 committed=$checks/committed
 
 # Clients use the socket in the volume.
-sql() { "$postgresql/bin/psql" -XqAt -v ON_ERROR_STOP=1 -h "$volume" -U postgres "$@"; }
+sql_on_socket() { "$postgresql/bin/psql" -XqAt -v ON_ERROR_STOP=1 -h "$volume" -U postgres "$@"; }
 
 database_runs() {
     openssl genpkey -algorithm ed25519 -out "$signing_key" || return
@@ -23,7 +23,7 @@ database_runs() {
     rm -f "$LAB_STATE/node2/etc/units.d/bed.toml" || return
     on 2 initctl reload || return
     postgresql_up 'hostPath: {path: /var/lib/rancher/database}' || return
-    eventually "$generous" sql -c 'create table rows (id serial primary key)' ||
+    eventually "$generous" sql_on_socket -c 'create table rows (id serial primary key)' ||
         because "$(cat "$volume/log" || true; kube describe pod postgresql-0)"
 }
 
@@ -32,22 +32,22 @@ insert='insert into rows default values returning id'
 # Inserts rows and records their ids, until the shell that started it has ended.
 write_rows() {
     while [ -e "/proc/$$" ]; do
-        sql -c "$insert" 2>/dev/null || true
+        sql_on_socket -c "$insert" 2>/dev/null || true
         sleep 0.2
     done >>"$committed"
 }
 
-# `has_logged COUNT TEXT` succeeds if PostgreSQL has logged TEXT that often.
-has_logged() { [ "$(grep -c "$2" "$volume/log")" = "$1" ]; }
+# `database_log_has COUNT TEXT` succeeds if PostgreSQL has logged TEXT that often.
+database_log_has() { [ "$(grep -c "$2" "$volume/log")" = "$1" ]; }
 
 # `slow_transaction ROUND` commits a row 50 s after PostgreSQL has got the SIGTERM of that round.
 slow_transaction() {
     {
         echo "begin; $insert;"
-        within "$very_generous" has_logged "$1" 'received smart shutdown request' &&
+        within "$very_generous" database_log_has "$1" 'received smart shutdown request' &&
             sleep 50 &&
             echo 'commit;'
-    } | sql >"$checks/slow" && cat "$checks/slow" >>"$committed"
+    } | sql_on_socket >"$checks/slow" && cat "$checks/slow" >>"$committed"
 }
 
 has_more_rows() { [ "$(wc -l <"$committed")" -gt "$1" ]; }
@@ -56,7 +56,7 @@ reboot_node2() { on 2 initctl reboot; }
 upgrade_node2() {
     release 3 "$1" true || return
     on 3 node-agent upgrade --all "/$1.upgrade" || return
-    has_booted 2 "$1"
+    last_boots_are 2 "$1"
 }
 
 # `round NUMBER quick|slow COMMAND...` runs COMMAND, which reboots node2, and checks that PostgreSQL was shut down and
@@ -74,12 +74,12 @@ round() {
 
     "${@:3}" &
     command=$!
-    eventually "$generous" powered has_logged "$starts" 'ready to accept connections'
+    eventually "$generous" powered database_log_has "$starts" 'ready to accept connections'
     eventually "$generous" has_exited "$command" || kill "$command"
     wait "$command" || because "$3 has failed" || return
 
-    has_logged "$starts" 'cluster state: *shut down$' &&
-        has_logged 0 'automatic recovery' ||
+    database_log_has "$starts" 'cluster state: *shut down$' &&
+        database_log_has 0 'automatic recovery' ||
         because "PostgreSQL was not shut down, or is not back: $(tail -n 12 "$volume/log")" || return
     if [ -n "$client" ]; then
         wait "$client" || because "the open transaction was not committed" || return
@@ -87,7 +87,7 @@ round() {
 
     within "$generous" has_more_rows $(($(wc -l <"$committed") + 3)) || because "the client writes no more" || return
     sort "$committed" >"$checks/expected" || return
-    lost=$(sql -c 'select id from rows' | sort | comm -13 - "$checks/expected") || return
+    lost=$(sql_on_socket -c 'select id from rows' | sort | comm -13 - "$checks/expected") || return
     [ -z "$lost" ] || because "committed rows are lost: $lost" || return
     within "$generous" unit_is 2 k3s-node 'done'
 }

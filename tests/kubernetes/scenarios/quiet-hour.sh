@@ -13,7 +13,7 @@
 quiet_seconds=$((${QUIET_MINUTES:-60} * 60))
 quiet_since=$SECONDS
 
-is_quiet() { [ ! -s "$posts" ] || because "it was posted: $(cat "$posts")"; }
+nothing_is_posted() { [ ! -s "$posts" ] || because "it was posted: $(cat "$posts")"; }
 rolled_out() { kube rollout status "$@" --timeout=900s; }
 
 apps_start() {
@@ -38,7 +38,7 @@ round_of_work() {
     kube wait "job/$job" --for=condition=Complete --timeout=240s || return
     kube scale statefulset/db --replicas=0 || return
     eventually "$generous" has_ticked_since "$(last_tick)" || return
-    is_quiet
+    nothing_is_posted
 }
 last_tick() { kube get cronjob tick -o 'jsonpath={.status.lastSuccessfulTime}'; }
 has_ticked_since() { sleep 5 && [[ $(last_tick) > $1 ]]; }
@@ -58,7 +58,7 @@ a_slow_rollout() {
     kube scale statefulset/slow --replicas=8 || return
     rolled_out statefulset/slow || return
     kube scale statefulset/slow --replicas=0 || return
-    is_quiet
+    nothing_is_posted
 }
 
 a_rolling_reboot() {
@@ -70,7 +70,7 @@ a_rolling_reboot() {
             eventually "$generous" takes_pods "$k" ||
             because "node$k is not back" || return
     done
-    is_quiet
+    nothing_is_posted
 }
 
 takes_pods() {

@@ -11,10 +11,10 @@
 cache=/var/lib/rancher/k3s/storage/pvc-0_default_cache
 
 has_file() { [ "$(kube exec deployment/db -- cat /data/file)" = "$1" ]; }
-writes() { kube exec deployment/db -- sh -c "echo $1 >/data/file"; }
+write_pod_file() { kube exec deployment/db -- sh -c "echo $1 >/data/file"; }
 
-# `is_whole TEXT K...` waits until the cluster of these computers works, and the pod's file has TEXT.
-is_whole() {
+# `await_whole_cluster TEXT K...` waits until the cluster of these computers works, and the pod's file has TEXT.
+await_whole_cluster() {
     local k
     eventually "$generous" has_file "$1" ||
         because "$(for k in "${@:2}"; do on "$k" node-agent status || true; done; kube get nodes,pods -o wide)" || return
@@ -26,17 +26,17 @@ is_whole() {
     done
 }
 
-backs_up() { for k; do on "$k" node-agent backup now || return; done; }
+back_up_nodes() { for k; do on "$k" node-agent backup now || return; done; }
 
 pod_has_a_file() {
     local_volume 1 || return
     kube create deployment db --image=bed.invalid/busybox:1 --replicas=0 -- sleep 99999 || return
     kube patch deployment db -p 'spec: {replicas: 1, template: {spec: {volumes: [{name: db, persistentVolumeClaim: {claimName: db}}],
         containers: [{name: busybox, volumeMounts: [{name: db, mountPath: /data}]}]}}}' || return
-    eventually "$generous" writes first || return
-    is_whole first 1 2 3 || return
+    eventually "$generous" write_pod_file first || return
+    await_whole_cluster first 1 2 3 || return
     turn_backups_on || return
-    backs_up 1 2 3 || return
+    back_up_nodes 1 2 3 || return
     ! agent_prints 1 status 'no backup has'
 }
 
@@ -48,15 +48,15 @@ one_disk() {
     rm -rf "$LAB_STATE/node1" || return
     new_node 4 || return
     eventually "$generous" is_accepted 4 node1 || return
-    is_whole first 2 3 4 || return
+    await_whole_cluster first 2 3 4 || return
     refuses NotFound kube --namespace=kube-system get secret node1.node-password.k3s || return
-    writes second
+    write_pod_file second
 }
 
 # Backs up a file of 3 MB, and deletes the pack of the repository that has about its size.
 damages_a_backup() {
     on 4 sh -c "mkdir $cache && head -c 3000000 /dev/urandom >$cache/file" || return
-    backs_up 2 3 4 || return
+    back_up_nodes 2 3 4 || return
     find "$checks/backups/node1/data" -type f -size +2900k -size -2960k -print -delete | grep .
 }
 
@@ -83,7 +83,7 @@ all_disks() {
     is_accepted 1 node1 --new-cluster --at 2999-01-01 || return
     eventually "$generous" agent_prints 1 status 'default/cache is not restored' || return
     on 1 node-agent restore --cancel || return
-    is_whole second 1 2 3 || return
+    await_whole_cluster second 1 2 3 || return
     had_no_stale_address || return
     ! agent_prints 1 status 'started unchecked'
 }

@@ -7,8 +7,8 @@
 # shellcheck source=tests/kubernetes/backups.sh
 . "$bed_sources/backups.sh"
 
-sql() { kube exec postgresql-0 -- psql -XqAt -h /data -U postgres -c "$1"; }
-has_rows() { [ "$(sql 'select count(*) from rows')" = "$1" ]; }
+sql_in_pod() { kube exec postgresql-0 -- psql -XqAt -h /data -U postgres -c "$1"; }
+has_rows() { [ "$(sql_in_pod 'select count(*) from rows')" = "$1" ]; }
 
 rows_are_back() {
     eventually "$generous" has_rows "$1" || because "$(on "$2" node-agent backup status || true; kube get nodes,pods -o wide)"
@@ -19,7 +19,7 @@ database_runs() {
     lay_postgresql 2 || return
     local_volume 2 || return
     postgresql_up 'persistentVolumeClaim: {claimName: db}' || return
-    eventually "$generous" sql 'create table rows as select generate_series(1, 1000)' || return
+    eventually "$generous" sql_in_pod 'create table rows as select generate_series(1, 1000)' || return
     turn_backups_on
 }
 
@@ -49,7 +49,7 @@ one_disk() {
     rows_are_back 1000 4 || return
     eventually "$generous" is_one_of_three 1 || return
     eventually "$generous" on 4 node-agent status --check || return
-    sql 'insert into rows select generate_series(1, 234)'
+    sql_in_pod 'insert into rows select generate_series(1, 234)'
 }
 
 # The server is first restored without the option, and must not guess it.

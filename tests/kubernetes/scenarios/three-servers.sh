@@ -35,7 +35,7 @@ workloads() {
     on_the_agent client
 }
 
-resolves() {
+pod_resolves_web() {
     local address
     address=$(service_address web) || return
     kube exec deployment/client -- nslookup -type=a web.default.svc.cluster.local | grep -Fx "Address: $address"
@@ -79,7 +79,7 @@ server_rejoins() {
     eventually "$generous" is_ready "$cut_server"
 }
 
-addons_answer() { eventually 120 resolves && ingress_answers; }
+addons_answer() { eventually 120 pod_resolves_web && ingress_answers; }
 
 remove_workloads() {
     kube delete ingress/web configmap/note deployment/client deployment/late &&
@@ -91,7 +91,7 @@ check servers-workloads workloads
 # These waits are shorter than the ten minutes after which the server would check anyway.
 check servers-coredns-has-two-replicas eventually 240 are_apart k8s-app=kube-dns
 check servers-traefik-has-two-replicas eventually 240 are_apart app.kubernetes.io/name=traefik
-check servers-a-pod-resolves-a-service eventually "$generous" resolves
+check servers-a-pod-resolves-a-service eventually "$generous" pod_resolves_web
 check servers-an-ingress-answers-on-each-node ingress_answers
 [ "$failed" = 0 ] || return
 check servers-take-writes-without-the-leader writes_after_a_cut

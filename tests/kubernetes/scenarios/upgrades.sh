@@ -55,14 +55,14 @@ END
     eventually "$generous" driver_is_settled
 }
 
-uid_of() { kube get daemonset "$1" -o 'jsonpath={.metadata.uid}'; }
+uid_of_daemonset() { kube get daemonset "$1" -o 'jsonpath={.metadata.uid}'; }
 
 baseline_has_what_works() {
     release 2 2 true || return
     on 2 node-agent upgrade /2.upgrade || return
     baseline 2 . || return
     baseline 2 ".kubernetes | .probe_image == \"bed.invalid/pause:1\" and .servers == 1 and
-        (.workloads | index(\"$(uid_of driver)\") and (index(\"$(uid_of broken)\") | not))"
+        (.workloads | index(\"$(uid_of_daemonset driver)\") and (index(\"$(uid_of_daemonset broken)\") | not))"
 }
 
 has_no_probe() {
@@ -85,7 +85,7 @@ good_image_stays() {
     release 3 3 true || return
     rollout /3.upgrade || return
     for k in 1 2; do
-        has_booted "$k" '1 3' &&
+        last_boots_are "$k" '1 3' &&
             on "$k" test -e /esp/loader/entries/clusteros-3.conf &&
             baseline "$k" '.kubernetes == null' &&
             grep 'must also be Ready' <<<"$(on "$k" initctl logs upgrade)" ||
@@ -97,7 +97,7 @@ good_image_stays() {
 image_without_pods_is_rolled_back() {
     release 3 4 "echo 60 >/run/image/trial-seconds; mount --bind /usr/bin/busybox $node_parts/cni/bridge" || return
     refuses 'no new pod started on it' rollout --without node1 /4.upgrade || return
-    has_booted 2 '3 4 4 4 3' || because "it has booted: $(on 2 cat /esp/boots)" || return
+    last_boots_are 2 '3 4 4 4 3' || because "it has booted: $(on 2 cat /esp/boots)" || return
     [ "$(on 2 initctl logs upgrade | grep -c 'of 4 has failed: no new pod')" = 3 ] ||
         because "the log lacks a failure" || return
     # The short trial must not be the cause.
@@ -128,7 +128,7 @@ both_images_are_rolled_back() {
     last_attempt 5 || return
     last_attempt 6 || return
     on 1 initctl reboot || return
-    eventually 700 powered has_booted 1 '3 5 6 5 3' || because "it has booted: $(on 1 cat /esp/boots)" || return
+    eventually 700 powered last_boots_are 1 '3 5 6 5 3' || because "it has booted: $(on 1 cat /esp/boots)" || return
     baseline 1 "$driver_fails" || return
     eventually "$generous" agent_prints 1 status 'did not become good'
 }
