@@ -286,11 +286,17 @@ pub fn restrict_secret_file(path: &Path, secret: &str) {
 }
 
 /// The inode and the ctime of a file, which change when it is replaced.
-pub type FileStamp = (u64, i64, i64);
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FileStamp {
+    inode: u64,
+    ctime_secs: i64,
+    ctime_nanos: i64,
+}
 
 /// The stamp of a file; `None` if it is missing.
 pub fn stamp(path: &Path) -> Option<FileStamp> {
-    fs::metadata(path).ok().map(|file| (file.ino(), file.ctime(), file.ctime_nsec()))
+    let file = fs::metadata(path).ok()?;
+    Some(FileStamp { inode: file.ino(), ctime_secs: file.ctime(), ctime_nanos: file.ctime_nsec() })
 }
 
 /// The entries of a directory; none if it is missing or unreadable.
