@@ -233,11 +233,10 @@ impl Roster {
         let shared_ids = duplicates(records().map(|record| &record.node_id));
         let shared_keys = duplicates(records().map(|record| record.key));
         let shared_addresses = duplicates(records().map(|record| record.address));
-        let is_contested = |peer: &&Verified| {
+        let (mut contested, others): (Vec<&Verified>, Vec<&Verified>) = candidates.iter().partition(|peer| {
             let Record { node_id, key, address, .. } = peer.record();
             shared_ids.contains(node_id) || shared_keys.contains(key) || shared_addresses.contains(address)
-        };
-        let (mut contested, others): (Vec<&Verified>, Vec<&Verified>) = candidates.iter().partition(is_contested);
+        });
 
         let without_first: HashSet<&NodeId> = contested
             .iter()

@@ -58,26 +58,28 @@ pub struct OwnPort {
 /// All findings, the most urgent first.
 pub fn of(objects: &Objects, members: &Members, ports: &[OwnPort]) -> Vec<Finding> {
     let mut all = Vec::from_iter(etcd(&objects.nodes, members));
-    let mut add = |topic: &str, name: &str, message: Option<String>| {
-        if let Some(message) = message {
-            all.push(Finding::from_message(Severity::Warning, Kind::Kubernetes, format!("{topic}/{name}"), message));
-        }
-    };
 
     for node in &objects.nodes {
         match without_member(node, members) {
-            None => add("waiting", node.name(), waiting_pods(node, &objects.pods, members)),
-            message => add("no-member", node.name(), message),
+            None => all.extend(keyed_warning("waiting", node.name(), waiting_pods(node, &objects.pods, members))),
+            message => all.extend(keyed_warning("no-member", node.name(), message)),
         }
-        add("taint", node.name(), still_out_of_service(node));
+        all.extend(keyed_warning("taint", node.name(), still_out_of_service(node)));
     }
     for port in ports {
-        add("port", &format!("{}-{}", port.protocol, port.number), claimed_port(objects, members, port));
+        let name = format!("{}-{}", port.protocol, port.number);
+        all.extend(keyed_warning("port", &name, claimed_port(objects, members, port)));
     }
     for budget in strict_budgets(objects) {
-        add("budget", &budget, budget_warning(std::slice::from_ref(&budget)));
+        all.extend(keyed_warning("budget", &budget, budget_warning(std::slice::from_ref(&budget))));
     }
     all
+}
+
+/// The finding for `message`, if there is one. Its key is `topic/name`.
+fn keyed_warning(topic: &str, name: &str, message: Option<String>) -> Option<Finding> {
+    let message = message?;
+    Some(Finding::from_message(Severity::Warning, Kind::Kubernetes, format!("{topic}/{name}"), message))
 }
 
 /// The pods that the warnings need to read: those on dead nodes, and those covered by a PodDisruptionBudget that allows

@@ -173,19 +173,16 @@ impl Round<'_> {
 
     /// The finding that a node cannot report by itself: that it is gone, or silent.
     fn outage(&self, node: &str, presence: Presence) -> Option<Finding> {
-        let missing = |text: &str, step: &str| {
-            let remedy = format!("{step}; if it is gone for good: node-agent remove {}", plain_name(node));
-            Some(Finding::warning(Kind::Missing, "", text, remedy))
-        };
         let unhealthy = |text: &str, remedy: &str| Some(Finding::warning(Kind::Unhealthy, "", text, remedy));
 
         match presence {
             Presence::Mute | Presence::Unknown => None,
             Presence::Left => {
                 let id = Subject { kind: Kind::Missing, node: node.to_owned(), key: String::new() }.shutdown_id();
-                missing(SHUT_DOWN, &format!("switch it on; if that is its habit: node-agent alerts mute {id}"))
+                let step = format!("switch it on; if that is its habit: node-agent alerts mute {id}");
+                Some(missing_node(node, SHUT_DOWN, &step))
             }
-            Presence::Lost => missing("missing", "check its power and its network"),
+            Presence::Lost => Some(missing_node(node, "missing", "check its power and its network")),
             Presence::Alive if self.is_deaf() => {
                 let remedy = "check that its UDP port for WireGuard is open, and run 'node-agent nodes' there";
                 if node == self.own { unhealthy("gets no answer from any other member", remedy) } else { None }
@@ -258,6 +255,12 @@ impl Round<'_> {
             seen.insert(subject, Seen { node, finding, weight: 0, is_explained: false });
         }
     }
+}
+
+/// The finding about a node that is gone. `step` is what the owner should try first.
+fn missing_node(node: &str, text: &str, step: &str) -> Finding {
+    let remedy = format!("{step}; if it is gone for good: node-agent remove {}", plain_name(node));
+    Finding::warning(Kind::Missing, "", text, remedy)
 }
 
 /// Makes `entry` an event that the owner already knows of.

@@ -42,8 +42,10 @@ impl Reader {
     pub(super) fn objects(&self, with_pods: bool, with_rest: bool) -> Result<Objects, api::Error> {
         let until = Instant::now() + self.timeout;
         thread::scope(|scope| {
-            let pods = with_pods.then(|| scope.spawn(|| self.controller.list(&requests::pods(), until)));
-            let services = with_rest.then(|| scope.spawn(|| self.proxy.list(&requests::services(), until)));
+            let pods =
+                if with_pods { Some(scope.spawn(|| self.controller.list(&requests::pods(), until))) } else { None };
+            let services =
+                if with_rest { Some(scope.spawn(|| self.proxy.list(&requests::services(), until))) } else { None };
             let admin = if with_rest { self.admin.as_ref() } else { None };
             let budgets = admin.map(|admin| scope.spawn(move || admin.list(&requests::budgets(), until)));
 

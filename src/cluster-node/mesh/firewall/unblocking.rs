@@ -40,6 +40,12 @@ impl Block {
         let protocol = [Protocol::Tcp, Protocol::Udp].into_iter().find(|it| value("-p") == Some(it.word()))?;
         Some(Block { address, protocol, port: value("--dport")?.parse().ok()?, is_outbound })
     }
+
+    /// A rule for this block. `side` selects whether the blocked address is the source or the destination.
+    fn untrack(&self, side: fn(Network) -> Match, more: &[Match]) -> Rule {
+        let matches = [self.address.map(side).as_slice(), &[Match::Protocol(self.protocol)], more].concat();
+        Rule { matches, verdict: Verdict::Untrack }
+    }
 }
 
 /// The chains that exempt the blocked ports of `host` from conntrack; `None` if no port is blocked. `saved` is the
@@ -50,25 +56,21 @@ pub fn chains(host: &Host, saved: &str) -> Option<[Chain; 2]> {
     let blocks =
         saved.lines().filter_map(Block::parse).filter(|it| cluster_ports(host).contains(&(it.protocol, it.port)));
 
-    for Block { address, protocol, port, is_outbound } in blocks {
-        // A rule for this block. `side` selects whether the blocked address is the source or the destination.
-        let untrack = |side: fn(Network) -> Match, more: &[Match]| Rule {
-            matches: [address.map(side).as_slice(), &[Match::Protocol(protocol)], more].concat(),
-            verdict: Verdict::Untrack,
-        };
+    for block in blocks {
+        let Block { protocol, port, is_outbound, .. } = block;
         if is_outbound {
-            outbound.push(untrack(Destination, &[Port(port..=port)]));
-            inbound.push(untrack(Source, &[SourcePort(port), ToHost]));
+            outbound.push(block.untrack(Destination, &[Port(port..=port)]));
+            inbound.push(block.untrack(Source, &[SourcePort(port), ToHost]));
         }
 
         // If only inbound UDP is blocked, all datagrams but WireGuard's handshake stay tracked, because a firewall may
         // admit them only as replies. They pass kube-proxy once this node has answered the handshake, or has pinged the
         // member that has joined by TCP.
         if is_outbound || protocol == Protocol::Tcp {
-            inbound.push(untrack(Destination, &[Port(port..=port), ToHost]));
-            outbound.push(untrack(Source, &[SourcePort(port)]));
+            inbound.push(block.untrack(Destination, &[Port(port..=port), ToHost]));
+            outbound.push(block.untrack(Source, &[SourcePort(port)]));
         } else if port == host.wireguard_port {
-            inbound.push(untrack(Destination, &[Port(port..=port), Handshake, ToHost]));
+            inbound.push(block.untrack(Destination, &[Port(port..=port), Handshake, ToHost]));
         }
     }
 

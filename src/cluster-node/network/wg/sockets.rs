@@ -141,10 +141,8 @@ impl Sender {
         let segment_bytes = (packets.len() > 1).then_some(size);
         let from = self.source(packets);
         let socket = self.socket.socket();
-        let send = || {
-            let parts: Vec<IoSlice<'_>> = packets.iter().map(|(packet, _)| IoSlice::new(packet)).collect();
-            reply_source::send(socket, &parts, segment_bytes, from, *to)
-        };
+        let parts: Vec<IoSlice<'_>> = packets.iter().map(|(packet, _)| IoSlice::new(packet)).collect();
+        let send = || reply_source::send(socket, &parts, segment_bytes, from, *to);
         socket.async_io(Interest::WRITABLE, send).await
     }
 }

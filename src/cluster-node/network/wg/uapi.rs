@@ -116,15 +116,10 @@ fn take_request(text: &mut Zeroizing<String>) -> Zeroizing<String> {
 
 /// Appends the lines of one operation.
 fn append_operation(text: &mut String, operation: &Operation) {
-    let mut line = |key: &str, value: &dyn std::fmt::Display| {
-        // A write to a string cannot fail.
-        let _ = writeln!(text, "{key}={value}");
-    };
-
-    line("public_key", &hex(&operation.key().0));
+    append_line(text, "public_key", &hex(&operation.key().0));
     let (endpoint, allowed, keepalive, psk) = match operation {
         Operation::Remove(_) => {
-            line("remove", &true);
+            append_line(text, "remove", &true);
             return;
         }
         Operation::Add(spec) => {
@@ -132,27 +127,32 @@ fn append_operation(text: &mut String, operation: &Operation) {
             (spec.endpoint, Some(&spec.allowed), Some(spec.keepalive), psk)
         }
         Operation::Update { endpoint, allowed, keepalive, psk, .. } => {
-            line("update_only", &true);
+            append_line(text, "update_only", &true);
             (*endpoint, allowed.as_ref(), *keepalive, psk.as_ref())
         }
     };
 
     if let Some(psk) = psk {
         // A key of zeros removes the preshared key.
-        line("preshared_key", &*Zeroizing::new(hex(psk.bytes())));
+        append_line(text, "preshared_key", &*Zeroizing::new(hex(psk.bytes())));
     }
     if let Some(endpoint) = endpoint {
-        line("endpoint", &endpoint);
+        append_line(text, "endpoint", &endpoint);
     }
     if let Some(keepalive) = keepalive {
-        line("persistent_keepalive_interval", &keepalive);
+        append_line(text, "persistent_keepalive_interval", &keepalive);
     }
     if let Some(allowed) = allowed {
-        line("replace_allowed_ips", &true);
+        append_line(text, "replace_allowed_ips", &true);
         for (address, prefix) in allowed {
-            line("allowed_ip", &format_args!("{address}/{prefix}"));
+            append_line(text, "allowed_ip", &format_args!("{address}/{prefix}"));
         }
     }
+}
+
+fn append_line(text: &mut String, key: &str, value: &dyn std::fmt::Display) {
+    // A write to a string cannot fail.
+    let _ = writeln!(text, "{key}={value}");
 }
 
 /// Parses an answer. Fails with the errno that the answer contains.

@@ -49,15 +49,19 @@ pub fn write(paths: &Paths, all: &Expelled) -> io::Result<()> {
     let old = files::read(&path)?.unwrap_or_default();
     let (listed, _) = Expelled::parse(&old);
 
-    let stays = |line: &&str| match line.parse::<Expulsion>() {
-        Ok(expulsion) => all.of(&expulsion.node_id).is_some(),
-        Err(_) => true,
-    };
-    let kept = old.lines().filter(stays).map(str::to_owned);
+    let kept = old.lines().filter(|line| stays(line, all)).map(str::to_owned);
     let added = all.iter().filter(|one| listed.of(&one.node_id).is_none()).map(ToString::to_string);
 
     let text: String = kept.chain(added).map(|line| line + "\n").collect();
     files::replace(&path, &text, false, Location::State)
+}
+
+/// Whether a line of the file stays: it names one of `all`, or cannot be parsed.
+fn stays(line: &str, all: &Expelled) -> bool {
+    match line.parse::<Expulsion>() {
+        Ok(expulsion) => all.of(&expulsion.node_id).is_some(),
+        Err(_) => true,
+    }
 }
 
 #[cfg(test)]

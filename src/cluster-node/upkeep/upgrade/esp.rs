@@ -219,10 +219,7 @@ impl EspFacts {
         let is_good = |version: &Version| entries.contains(&BootEntry { version: version.clone(), tries_left: None });
         let fallback = self.needed_fallback(running).filter(&stays);
 
-        let is_leftover = |name: &str| match name {
-            legacy_grub::ENTRY_NAME | legacy_grub::SCRIPT_NAME => !self.has_loader_entry(),
-            _ => name == loader.fallback_name() && fallback.is_none(),
-        };
+        let is_leftover = |name: &str| self.is_leftover(name, fallback.is_some());
 
         let mut obsolete_entries = Vec::new();
         for (name, content) in &self.entry_files {
@@ -258,6 +255,14 @@ impl EspFacts {
         let mut plan = remove(ENTRY_DIRECTORY, obsolete_entries.into_iter());
         plan.extend(remove(IMAGE_DIRECTORY, obsolete_images.into_iter()));
         plan
+    }
+
+    /// Whether `name` is a file of the boot loader that is no longer needed.
+    fn is_leftover(&self, name: &str, needs_fallback: bool) -> bool {
+        match name {
+            legacy_grub::ENTRY_NAME | legacy_grub::SCRIPT_NAME => !self.has_loader_entry(),
+            _ => name == self.loader().fallback_name() && !needs_fallback,
+        }
     }
 
     fn has_files(&self, version: &Version) -> bool {

@@ -22,18 +22,24 @@ pub struct Parts {
 impl Parts {
     /// Examines a UKI. The error says why GRUB cannot boot it, and what to do.
     pub fn find(uki: &[u8]) -> base::Result<Parts> {
-        let range = |name: &str| {
-            section(uki, name).ok_or(format!("its image has no section {name}; build it with images/appliance/build"))
-        };
-        let text = |name: &str| -> base::Result<String> {
-            let bytes = uki.get(range(name)?).unwrap_or_default();
-            Ok(String::from_utf8_lossy(bytes).trim_end_matches('\0').to_owned())
-        };
-        if !text(".osrel")?.lines().any(|line| line == SUPPORTS_GRUB) {
+        if !section_text(uki, ".osrel")?.lines().any(|line| line == SUPPORTS_GRUB) {
             bail!("it boots only by systemd-boot, and this disk has GRUB; build it from newer sources");
         }
-        Ok(Parts { kernel: range(".linux")?, initrd: range(".initrd")?, script: grub_script(&text(".cmdline")?) })
+        Ok(Parts {
+            kernel: required_section(uki, ".linux")?,
+            initrd: required_section(uki, ".initrd")?,
+            script: grub_script(&section_text(uki, ".cmdline")?),
+        })
     }
+}
+
+fn required_section(uki: &[u8], name: &str) -> Result<Range<usize>, String> {
+    section(uki, name).ok_or_else(|| format!("its image has no section {name}; build it with images/appliance/build"))
+}
+
+fn section_text(uki: &[u8], name: &str) -> base::Result<String> {
+    let bytes = uki.get(required_section(uki, name)?).unwrap_or_default();
+    Ok(String::from_utf8_lossy(bytes).trim_end_matches('\0').to_owned())
 }
 
 /// The section `.osrel`, if it is within the `start` of a UKI. It is the first after those of the stub.

@@ -183,14 +183,16 @@ impl Facts {
             Verdict::Unhealthy => ("is NOT healthy", Colour::Red),
         };
         let title = Line::title(&self.name, words, &self.version, colour, size);
-        let footer = self.has_login.then(|| Line::plain("Press Enter to log in as root."));
-        let page_with = |peers: Section| {
-            let sections = vec![self.machine(size), peers, self.units(size), self.advice(size)];
-            Page::new(title.clone(), sections, footer.clone(), size)
-        };
 
-        let with_table = page_with(self.peer_table(size));
-        if with_table.is_complete() { with_table } else { page_with(self.peer_groups(size)) }
+        let with_table = self.page_with(&title, self.peer_table(size), size);
+        if with_table.is_complete() { with_table } else { self.page_with(&title, self.peer_groups(size), size) }
+    }
+
+    /// The ordinary page, with one of the two forms of the section `peers`.
+    fn page_with(&self, title: &Line, peers: Section, size: Option<Size>) -> Page {
+        let sections = vec![self.machine(size), peers, self.units(size), self.advice(size)];
+        let footer = self.has_login.then(|| Line::plain("Press Enter to log in as root."));
+        Page::new(title.clone(), sections, footer, size)
     }
 
     /// The addresses, the login and the details.

@@ -63,21 +63,30 @@ pub fn move_files(
     is_new: &mut bool,
     mount_disk: impl FnOnce(&str) -> io::Result<()> + Send,
 ) -> io::Result<()> {
-    let in_namespace = || {
-        fs::create_dir_all(DISK)?;
-        remove_guard_for_thread(point)?;
-        mount_disk(DISK)?;
-
-        let result = transfer(paths, point, disk, is_new);
-        // The mount ends with the thread's namespace anyway.
-        umount(DISK).unwrap_or_default();
-        result
-    };
+    let in_namespace = || move_in_own_namespace(paths, point, disk, is_new, mount_disk);
 
     std::thread::scope(|scope| {
         let thread = std::thread::Builder::new().spawn_scoped(scope, in_namespace)?;
         thread.join().unwrap_or_else(|_| Err(io::Error::other("its thread has failed")))
     })
+}
+
+/// The thread of [`move_files`].
+fn move_in_own_namespace(
+    paths: &Paths,
+    point: &str,
+    disk: &WantedDisk,
+    is_new: &mut bool,
+    mount_disk: impl FnOnce(&str) -> io::Result<()>,
+) -> io::Result<()> {
+    fs::create_dir_all(DISK)?;
+    remove_guard_for_thread(point)?;
+    mount_disk(DISK)?;
+
+    let result = transfer(paths, point, disk, is_new);
+    // The mount ends with the thread's namespace anyway.
+    umount(DISK).unwrap_or_default();
+    result
 }
 
 /// Gives this thread a mount namespace of its own, and unmounts the guard of `point` only there.

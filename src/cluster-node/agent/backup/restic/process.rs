@@ -115,11 +115,7 @@ impl Restic<'_> {
         }
         command.args(arguments.iter().skip(1)).stdin(stdin).stdout(Stdio::piped()).stderr(Stdio::piped());
 
-        let spawn_with_low_priority = || {
-            sys::process::lower_priority(NICE_INCREMENT);
-            command.spawn()
-        };
-        thread::scope(|scope| scope.spawn(spawn_with_low_priority).join())
+        thread::scope(|scope| scope.spawn(|| spawn_with_low_priority(&mut command)).join())
             .unwrap_or_else(|_| Err(io::ErrorKind::Other.into()))
     }
 
@@ -243,6 +239,12 @@ impl Restic<'_> {
         let line = text.trim_start_matches("Fatal: ").lines().next().unwrap_or_default();
         printable(line).chars().take(MAX_CAUSE_CHARS).collect()
     }
+}
+
+/// Lowers the priority of the calling thread, which the child inherits.
+fn spawn_with_low_priority(command: &mut Command) -> io::Result<Child> {
+    sys::process::lower_priority(NICE_INCREMENT);
+    command.spawn()
 }
 
 /// The lines of a child's stdout and stderr, until both are closed.

@@ -149,13 +149,7 @@ fn query_all(paths: &Paths) -> Result<Nodes, Failure> {
     let mut answers = runtime()?.block_on(query::ask(paths, &document, &keyring));
     let filtered = runtime()?.block_on(filtered_peers(&document, &answers));
 
-    // Makes the row of a node from its answer, or from `fallback` if it has not answered.
-    let mut row = |name: &str, address: Option<Ipv4Addr>, fallback: Summary| {
-        let answer = address.and_then(|address| answers.remove(&address)).map(|stage| stage.summary);
-        let is_own = address == Some(document.own.address);
-        let answered = answer.is_some();
-        Row { name: printable(name), address, is_own, answered, summary: answer.unwrap_or(fallback).sanitized() }
-    };
+    let mut row = |name: &str, address, fallback| take_row(&mut answers, &document, name, address, fallback);
     let mut nodes = vec![row(&document.own.name, Some(document.own.address), Summary::default())];
 
     let removed = stored.as_ref().map(Stored::removed_ids).unwrap_or_default();
@@ -205,6 +199,20 @@ fn query_all(paths: &Paths) -> Result<Nodes, Failure> {
         row.summary.warnings.extend(warnings.clone());
     }
     Ok(Nodes { version: 1, nodes })
+}
+
+/// Makes the row of a node from its answer, or from `fallback` if it has not answered.
+fn take_row(
+    answers: &mut BTreeMap<Ipv4Addr, Stage>,
+    document: &Document,
+    name: &str,
+    address: Option<Ipv4Addr>,
+    fallback: Summary,
+) -> Row {
+    let answer = address.and_then(|address| answers.remove(&address)).map(|stage| stage.summary);
+    let is_own = address == Some(document.own.address);
+    let answered = answer.is_some();
+    Row { name: printable(name), address, is_own, answered, summary: answer.unwrap_or(fallback).sanitized() }
 }
 
 /// The living peers that have not answered, and to which a firewall lets only pings pass.

@@ -66,11 +66,7 @@ pub fn svg(document: &Document, now: UnixTime) -> String {
 
     let centre_x = total_width / 2.0;
     let centre_y = 2.0 * FONT_SIZE_PX + MARGIN + BOX_HEIGHT / 2.0 + radius;
-    // This node is at the top; the others follow clockwise.
-    let position = |number: usize| {
-        let angle = to_f64(number) * TAU / to_f64(nodes.len()) - FRAC_PI_2;
-        (centre_x + radius * angle.cos(), centre_y + radius * angle.sin())
-    };
+    let position = |number| on_circle((centre_x, centre_y), radius, number, nodes.len());
 
     // The tunnels are drawn first, so that the boxes cover their ends.
     for (number, node) in nodes.iter().enumerate() {
@@ -110,6 +106,12 @@ pub fn svg(document: &Document, now: UnixTime) -> String {
         x += BOX_GAP + 2.0 * MARGIN + text_width(text, FONT_SIZE_PX);
     }
     svg.finish()
+}
+
+/// The position of one of `count` nodes. This node is at the top; the others follow clockwise.
+fn on_circle((centre_x, centre_y): (f64, f64), radius: f64, number: usize, count: usize) -> (f64, f64) {
+    let angle = to_f64(number) * TAU / to_f64(count) - FRAC_PI_2;
+    (centre_x + radius * angle.cos(), centre_y + radius * angle.sin())
 }
 
 /// The box of a peer: its name, its address, and its state.

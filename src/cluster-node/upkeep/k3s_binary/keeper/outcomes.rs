@@ -129,44 +129,46 @@ impl Keeper {
 
     /// What the fault of an action means for the switch and the status.
     fn failure_of(&self, action: Action, fault: Fault) -> Failure {
-        let failure = |verdict: fn(String) -> Switch, key: &str, message: String| {
-            let finding = Finding::from_message(Severity::Error, Kind::K3sBinary, key, &message);
-            Failure { action, verdict: verdict(message), finding }
-        };
         let source = self.wanted().map(|binary| binary.source.to_string()).unwrap_or_default();
         let unusable_key = key_of(format!("unable-to-use-k3s-from {source}"));
 
         match (action, fault) {
-            (_, Fault::Refused(refusal)) => failure(Switch::Failed, refusal.key, refusal.message),
+            (_, Fault::Refused(refusal)) => failure(action, Switch::Failed, refusal.key, refusal.message),
             (_, Fault::Unusable(cause)) => {
                 let message =
                     format!("unable to use k3s from {source}: {cause}; name a k3s for {ARCHITECTURE} in {KEY}");
-                failure(Switch::Failed, &unusable_key, message)
+                failure(action, Switch::Failed, &unusable_key, message)
             }
             (_, Fault::WrongContent(found)) => {
                 let message = format!(
                     "unable to use k3s from {source}: its SHA-256 is {found}, not the expected one; correct {KEY}, or \
                      replace the file and run 'initctl restart k3s-binary'"
                 );
-                failure(Switch::Postponed, &unusable_key, message)
+                failure(action, Switch::Postponed, &unusable_key, message)
             }
             (Action::Fetch(_), Fault::Unavailable(cause)) => {
                 let key = key_of(format!("unable-to-fetch-k3s-from {source}"));
-                failure(Switch::Postponed, &key, format!("unable to fetch k3s from {source}: {cause}"))
+                failure(action, Switch::Postponed, &key, format!("unable to fetch k3s from {source}: {cause}"))
             }
             (Action::Judge(_) | Action::TakeLease, Fault::Unavailable(cause)) => {
-                failure(Switch::Postponed, "the-new-k3s-waits", format!("the new k3s waits: {cause}"))
+                failure(action, Switch::Postponed, "the-new-k3s-waits", format!("the new k3s waits: {cause}"))
             }
             (Action::Drain, Fault::Unavailable(cause)) => {
                 let message = format!(
                     "unable to drain this node for the new k3s: {cause}; the old one keeps running. Correct that, or \
                      stop k3s, and run 'initctl restart k3s-binary'"
                 );
-                failure(Switch::Postponed, "unable-to-drain-this-node-for-the-new-k3s", message)
+                failure(action, Switch::Postponed, "unable-to-drain-this-node-for-the-new-k3s", message)
             }
             (_, Fault::Unwritable(cause) | Fault::Unavailable(cause)) => {
-                failure(Switch::Postponed, "unable-to-install-k3s", format!("unable to install k3s: {cause}"))
+                failure(action, Switch::Postponed, "unable-to-install-k3s", format!("unable to install k3s: {cause}"))
             }
         }
     }
+}
+
+/// The failure of `action`. Its verdict and its finding have the same message.
+fn failure(action: Action, verdict: fn(String) -> Switch, key: &str, message: String) -> Failure {
+    let finding = Finding::from_message(Severity::Error, Kind::K3sBinary, key, &message);
+    Failure { action, verdict: verdict(message), finding }
 }

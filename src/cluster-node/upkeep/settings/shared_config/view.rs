@@ -94,10 +94,6 @@ impl View {
         let text = |rest: &str| format!("cluster.yaml {version} {rest}");
         let note = |rest: &str| Finding::from_message(Severity::Note, Kind::SharedConfig, "waiting", text(rest));
         let blocked = |rest: &str| Finding::from_message(Severity::Warning, Kind::SharedConfig, "blocked", text(rest));
-        let failure = |key: &str, text: String, alternative: &str| {
-            let remedy = format!("correct it with 'node-agent config edit --all', or {alternative}");
-            Finding::warning(Kind::Rollback, key, text, remedy)
-        };
 
         Some(match obstacle {
             Obstacle::Turn => note("is not applied yet: the machines take turns"),
@@ -108,11 +104,11 @@ impl View {
             Obstacle::Postponed(cause) => blocked(&format!("is tried again later: {cause}")),
             Obstacle::Stopped(stop) => {
                 let text = format!("cluster.yaml was rolled back, and no further machine tries it: {stop}");
-                failure("stopped", text, "save it unchanged there for another try").cluster_wide()
+                failed_version("stopped", text, "save it unchanged there for another try").cluster_wide()
             }
             Obstacle::Mistakes(mistakes) => {
                 let text = text(&format!("does not go with this node.yaml: {mistakes}"));
-                failure("cluster.yaml", text, "override it in node.yaml")
+                failed_version("cluster.yaml", text, "override it in node.yaml")
             }
         })
     }
@@ -153,4 +149,10 @@ impl View {
         }
         findings
     }
+}
+
+/// The finding about a version that has failed. `alternative` is the remedy besides a correction.
+fn failed_version(key: &str, text: String, alternative: &str) -> Finding {
+    let remedy = format!("correct it with 'node-agent config edit --all', or {alternative}");
+    Finding::warning(Kind::Rollback, key, text, remedy)
 }
