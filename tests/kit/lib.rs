@@ -50,6 +50,20 @@ macro_rules! need {
     };
 }
 
+/// Asserts that `text` contains `part`. A failure prints both, so `text` needs no variable.
+#[track_caller]
+pub fn assert_contains(text: impl AsRef<str>, part: &str) {
+    let text = text.as_ref();
+    assert!(text.contains(part), "no {part:?} in:\n{text}");
+}
+
+/// The opposite of [`assert_contains`].
+#[track_caller]
+pub fn assert_lacks(text: impl AsRef<str>, part: &str) {
+    let text = text.as_ref();
+    assert!(!text.contains(part), "unexpected {part:?} in:\n{text}");
+}
+
 /// Arguments for a node whose shutdown may take longer than the 9 s of a container on a busy host.
 pub const LONG_BUDGET: &[&str] = &["--budget", "1h"];
 

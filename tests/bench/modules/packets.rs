@@ -48,8 +48,8 @@ fn decoding(ring: Option<Keyring>) -> Step {
     Box::new(move || {
         let layers = Layers { keyring: ring.as_ref(), ..Layers::default() };
         let read = packet::decode(black_box(&bytes), &layers).expect("a valid packet");
-        assert!(read.broken == 0);
-        assert!(read.messages.len() == messages.len());
+        assert_eq!(read.broken, 0);
+        assert_eq!(read.messages.len(), messages.len());
         black_box(read);
     })
 }

@@ -110,7 +110,7 @@ impl Node {
                 break;
             }
         }
-        assert!(self.mains[at] != old);
+        assert_ne!(self.mains[at], old);
         assert!(self.machine.is_settled());
     }
 }

@@ -65,7 +65,7 @@ fn nothing_of_a_unit_survives_its_stop_or_its_end() {
     let again = wait_restarted(&node, "web", main);
     wait_until("nothing of the first is left", SOON, || !before.iter().any(|pid| lives(*pid)));
     wait_until("all of it is there again", SOON, || all().len() == 5);
-    assert!(all().contains(&again));
+    assert!(all().contains(&again), "{again} is not in {:?}", all());
 
     let before = all();
     ask(&node, 0, Operation::Stop);

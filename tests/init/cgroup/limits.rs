@@ -93,7 +93,8 @@ fn no_more_processes_than_allowed() {
 
     let has_hit_limit = || read(&tree.path.join("bomb.service"), "pids.events").lines().any(|line| line != "max 0");
     wait_until("it has come up against its limit", SOON, || has_hit_limit() || node.unit("bomb").contains("failed"));
-    assert!(tree.procs("bomb.service").len() <= 10);
+    let procs = tree.procs("bomb.service");
+    assert!(procs.len() <= 10, "{procs:?}");
 
     ask(&node, 0, Operation::Stop);
     node.wait_state("bomb", "off");

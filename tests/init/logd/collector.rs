@@ -148,7 +148,7 @@ fn after_a_shutdown_the_files_do_not_wait_for_a_slow_reader() {
 #[test]
 fn a_slow_console_holds_up_no_unit() {
     let (lines, _) = burst_to_a_slow_reader("console", &["--console"], kit::EVENTUALLY);
-    assert!(lines < 1500);
+    assert!(lines < 1500, "{lines}");
 }
 
 /// Writes `count` lines of 1000 bytes through a logd that cannot write log files. Returns logd's output,
@@ -197,6 +197,6 @@ fn without_files_a_stuck_reader_stops_no_unit_and_lost_lines_are_called_lost() {
     let reports = shown.lines().filter_map(|line| line.strip_prefix("logd | warning: unable to show "));
     let end = " of a: standard output was too slow; they are lost, as no log file could be written";
     let counts = reports.map(|report| report.strip_suffix(end)?.split(' ').next()?.parse::<usize>().ok());
-    assert!(missing > 0);
+    assert!(missing > 0, "{missing}");
     assert_eq!(counts.sum::<Option<usize>>(), Some(missing));
 }

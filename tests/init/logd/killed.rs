@@ -150,7 +150,11 @@ fn a_line_of_ten_megabytes_is_kept_in_pieces() {
 
     let (last, others) = pieces.split_last().expect("pieces");
     // Each piece but the last has 64 KiB, and a backslash that marks the continuation.
-    assert!(others.iter().all(|piece| piece.len() == 65_537 && piece.ends_with('\\')));
+    for piece in others {
+        assert_eq!(piece.len(), 65_537);
+        assert_eq!(piece.chars().last(), Some('\\'));
+    }
+
     let whole: String = others.iter().map(|piece| piece.trim_end_matches('\\')).chain([*last]).collect();
     assert_eq!(whole.len(), 10_000_000);
     assert!(whole.bytes().zip(0_u32..).all(|(letter, at)| u32::from(letter - b'a') == at % 26));

@@ -254,7 +254,7 @@ fn a_stuck_stdout_blocks_no_unit_and_its_dropped_lines_are_reported() {
     assert!(shown.lines().any(|line| line == warning), "{warning}");
     let warning =
         "logd  | warning: unable to show 1 line of quiet: standard output was too slow; the log file has them";
-    assert!(shown.lines().any(|line| line == warning));
+    assert!(shown.lines().any(|line| line == warning), "{shown}");
     assert!(shown.lines().all(|line| line.len() < 1100), "no line is torn");
 }
 
@@ -269,7 +269,7 @@ fn a_standard_output_that_stays_stuck_does_not_keep_it_from_ending() {
     drop(writer);
     assert_eq!(logd.wait_for_exit().code(), Some(0));
     assert_eq!(directory.lines("a.log"), ["one"]);
-    assert!(directory.text("logd.log").contains("unable to show the last line: "));
+    kit::assert_contains(directory.text("logd.log"), "unable to show the last line: ");
 }
 
 #[test]
@@ -330,7 +330,7 @@ fn a_logd_that_hands_over_has_shown_what_it_read() {
         shown.lines().count(),
         directory.text("logd.log")
     );
-    assert!(shown.ends_with("a    | more\n"));
+    assert!(shown.ends_with("a    | more\n"), "{shown}");
     assert_eq!(directory.text("a.log").lines().count(), 1201);
 }
 
@@ -345,7 +345,7 @@ fn logd_hands_over_although_its_output_is_not_read() {
     wait_until("the first line", || directory.lines("a.log") == ["one"]);
     kill(logd.pid(), Signal::SIGUSR1).expect("sent");
     assert_eq!(logd.wait_for_exit().code(), Some(0));
-    assert!(directory.text("logd.log").contains("unable to show the last line: "));
+    kit::assert_contains(directory.text("logd.log"), "unable to show the last line: ");
 }
 
 #[test]
@@ -571,7 +571,7 @@ fn full_disk(directory: &LogDirectory) {
     let (own, lines): (Vec<_>, Vec<_>) = shown.lines().partition(|line| line.starts_with("logd | "));
     assert_eq!(lines.len(), sent);
     assert_eq!(own.len(), 2, "{own:?}");
-    assert!(own[0].contains("a.log: no space left on device; its lines go to standard output alone"));
+    assert!(own[0].contains("a.log: no space left on device; its lines go to standard output alone"), "{}", own[0]);
     assert!(
         own[1].ends_with(&format!("a.log is written again; {} lines are missing in it", sent - kept.len())),
         "{own:?}"

@@ -175,5 +175,5 @@ fn a_probe_that_cannot_be_executed_fails_the_health_and_restarts_nothing() {
     assert!(out.contains("web is unhealthy: unable to run its health probe"), "{out}");
     std::os::unix::fs::symlink("/bin/true", node.dir.join("probe")).expect("the probe");
     wait_until("it is healthy", SOON, || status().0 == Some(0));
-    assert!(node.unit("web").contains("\"restarts\":0"));
+    kit::assert_contains(node.unit("web"), "\"restarts\":0");
 }

@@ -45,7 +45,7 @@ fn a_stopped_service_ends_too() {
     wait_until("it is stopped", SOON, || kit::fact(sleeper, "State").starts_with('T'));
     node.signal(libc::SIGTERM);
     assert_eq!(node.end(), 0);
-    assert!(node.read("events").contains("bye"));
+    kit::assert_contains(node.read("events"), "bye");
 }
 
 #[test]
@@ -79,7 +79,7 @@ fn the_exit_of_the_command_stops_the_units_of_the_table() {
     );
     let mut node = Plan::new("both").table(&table).arguments(&call).start();
     assert_eq!(node.end(), 6);
-    assert!(node.read("events").contains("bye"));
+    kit::assert_contains(node.read("events"), "bye");
 }
 
 #[test]
@@ -111,11 +111,11 @@ fn the_signal_selects_power_off_halt_or_reboot() {
         // A machine ignores TERM.
         node.signal(libc::SIGTERM);
         node.wait_for("out", "TERM");
-        assert!(!node.read("events").contains("bye"));
+        kit::assert_lacks(node.read("events"), "bye");
 
         node.signal(signal);
         assert_eq!(node.end(), status, "signal {signal}");
-        assert!(node.read("events").contains("bye"));
+        kit::assert_contains(node.read("events"), "bye");
     }
 }
 

@@ -78,7 +78,7 @@ fn initctl_starts_stops_and_restarts_units() {
     wait_for_trap(2);
     let outcome = run_from_outside(&node, &["restart", "web", "--wait"]);
     assert_eq!(outcome, quiet(0, &up(&node, "web")));
-    assert!(node.unit_pid("web").is_some_and(|pid| Some(pid) != now));
+    assert!(node.unit_pid("web").is_some_and(|pid| Some(pid) != now), "{}", node.unit("web"));
 
     // Without `--wait` the command exits while the unit is still stopping.
     wait_for_trap(3);
@@ -93,7 +93,7 @@ fn initctl_starts_stops_and_restarts_units() {
         run_from_outside(&node, &["stop", "side", "wbe"]),
         error(64, "unable to find a unit called \"wbe\": the table has none; did you mean \"web\"?")
     );
-    assert!(!node.read("out").contains("asks to stop side"));
+    kit::assert_lacks(node.read("out"), "asks to stop side");
 
     assert_eq!(
         run_from_outside(&node, &["stop", "logd"]),
@@ -211,7 +211,7 @@ fn requests_from_inside_are_logged_and_those_of_other_users_refused() {
         assert_eq!(inside(&[], &["start", "web"]), (Some(0), String::new()));
         assert_eq!(node.unit_pid("web"), before);
         assert!(node.unit("web").contains("\"requests\":2,"), "{}", node.unit("web"));
-        assert!(node.read("run/cluster-os/status.json").contains("\"refused\":0,"));
+        kit::assert_contains(node.read("run/cluster-os/status.json"), "\"refused\":0,");
     }
 
     drop(std::fs::remove_file(&copy));

@@ -211,5 +211,5 @@ fn the_status_of_a_unit_omits_log_lines_from_before_the_boot() {
     assert!(out.contains("Z today\n"), "{out}");
     assert!(!out.contains("earlier"), "{out}");
 
-    assert!(initctl(&["logs", "web", "--pid", &pid]).1.contains("earlier"));
+    kit::assert_contains(initctl(&["logs", "web", "--pid", &pid]).1, "earlier");
 }

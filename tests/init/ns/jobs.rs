@@ -277,7 +277,7 @@ fn a_service_waits_for_the_first_run_only() {
     let (code, out) = ask(&node, &["status"]);
     assert_eq!(code, Some(1), "{out}");
     assert!(out.ends_with("5 of 6 units up; after is waiting for rare (off)\n"), "{out}");
-    assert!(ask(&node, &["metrics"]).1.contains("clusteros_unit_up{unit=\"after\"} 0\n"));
+    kit::assert_contains(ask(&node, &["metrics"]).1, "clusteros_unit_up{unit=\"after\"} 0\n");
 
     // The time of the last success of `fetch`, in seconds since the start of PID 1. The difference is stable, although
     // each request computes both times anew from the clock.
@@ -304,13 +304,13 @@ fn a_service_waits_for_the_first_run_only() {
     std::fs::remove_file(node.dir.join("go")).expect("a file");
     assert_eq!(ask(&node, &["start", "fetch"]).0, Some(0));
     node.wait_state("fetch", "starting");
-    assert!(ask(&node, &["metrics"]).1.contains("clusteros_unit_up{unit=\"fetch\"} 0\n"));
-    assert!((last_success() - first).abs() < 0.005);
+    kit::assert_contains(ask(&node, &["metrics"]).1, "clusteros_unit_up{unit=\"fetch\"} 0\n");
+    assert!((last_success() - first).abs() < 0.005, "{} after {first}", last_success());
 
     // The next run succeeds, which updates the time.
     std::fs::rename(node.dir.join("fail"), node.dir.join("go")).expect("a file");
     node.wait_state("fetch", "done");
-    assert!(last_success() > first + 0.005);
+    assert!(last_success() > first + 0.005, "{} after {first}", last_success());
 }
 
 #[test]

@@ -99,7 +99,7 @@ fn a_syslog_daemon_takes_over_the_clients() {
     for _ in 0..5 {
         let mut message = [0; 200];
         let length = daemon.recv(&mut message).expect("a message");
-        assert!(message[..length].ends_with(b"mail: tick"));
+        assert!(message[..length].ends_with(b"mail: tick"), "{}", message[..length].escape_ascii());
     }
 }
 
@@ -319,7 +319,7 @@ fn a_line_without_prefix_ends_at_its_newline_or_with_its_process() {
     node.wait_for("out", "last\n");
     assert!(node.read("out").lines().any(|line| line == "begun and ended"), "{}", node.read("out"));
     // No internal record separator may reach the log.
-    assert!(!node.read("log/cluster-os/init.log").contains('\x1e'));
+    kit::assert_lacks(node.read("log/cluster-os/init.log"), "\x1e");
 }
 
 #[test]
@@ -334,7 +334,8 @@ fn with_json_every_line_from_start_to_exit_is_an_object() {
 
     let out = node.read("out");
     assert!(out.contains("\"unit\":\"init\",\"level\":\"info\""), "{out}");
-    assert!(out.lines().all(|line| line.starts_with("{\"time\":\"2") && line.ends_with('}')), "{out}");
+    assert!(out.lines().all(|line| line.starts_with("{\"time\":\"2")), "{out}");
+    assert!(out.lines().all(|line| line.ends_with('}')), "{out}");
 
     let mut node = Plan::new("json-mistake").table("[unit.web]\n").started_as("env CLUSTEROS_LOG=json {}").start();
     assert_eq!(node.end(), 78);
@@ -414,7 +415,7 @@ fn every_user_may_open_its_output_by_name() {
         .table("[unit.web]\nexec = [\"sh\", \"-c\", \"echo out >/dev/stdout; echo error >/dev/stderr; exec sleep 1000\"]\nuser = 3333\ngroup = 55\n")
         .start();
     node.wait_for("log/cluster-os/web.log", "Z error\n");
-    assert!(node.read("log/cluster-os/web.log").contains("Z out\n"));
+    kit::assert_contains(node.read("log/cluster-os/web.log"), "Z out\n");
 }
 
 #[test]

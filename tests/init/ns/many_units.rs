@@ -126,7 +126,7 @@ fn a_thousand_units_start_once_each_although_pid_1_crashes() {
             // The signal came after the last fork. A restart of a unit causes another fork.
             let last = UnitId(u16::try_from(MAX_UNITS - 1).expect("an index"));
             let restart = request::number(Request { unit: last, wish: Operation::Restart }, 1);
-            assert!(queue(node.pid, SIGNAL, restart).is_ok());
+            queue(node.pid, SIGNAL, restart).expect("a queued request");
         }
         wait_until("PID 1 has re-executed", EVENTUALLY, went_on);
     }

@@ -180,7 +180,7 @@ fn the_fourth_fault_in_a_row_makes_a_reaper_that_keeps_the_children() {
 
     node.signal(libc::SIGTERM);
     assert_eq!(node.end(), 70);
-    assert!(node.read("events").contains("bye"));
+    kit::assert_contains(node.read("events"), "bye");
 }
 
 /// Tags: host, loop, command
@@ -335,8 +335,8 @@ fn a_reexec_is_refused_unless_the_new_program_can_resume() {
     wait_until("PID 1 has re-executed", SOON, || {
         reexec_counts(&node) == Reexecs { done: 1, refused: 4, after_fault: 0 }
     });
-    assert!(node.read("run/cluster-os/status.json").contains(newer));
-    assert!(node.read("run/cluster-os/status.json").contains("\"refusal\":null,\"broken\":0"));
+    kit::assert_contains(node.read("run/cluster-os/status.json"), newer);
+    kit::assert_contains(node.read("run/cluster-os/status.json"), "\"refusal\":null,\"broken\":0");
     assert_eq!(pids(&node), before);
     assert_eq!(node.open_files(), open_before);
 

@@ -119,7 +119,7 @@ fn a_thousand_reexecs_under_load_lose_nothing() {
         for unit in 0..4 {
             // A start request for a running unit changes nothing, but PID 1 counts it.
             let signal_value = number(Request { unit: UnitId(unit), wish: Operation::Start }, 1);
-            assert!(queue(node.pid, SIGNAL, signal_value).is_ok());
+            queue(node.pid, SIGNAL, signal_value).expect("a queued request");
             requests_sent += 1;
         }
         wait_until("PID 1 has re-executed", SOON, || reexec_counts(&node).done == round);

@@ -209,7 +209,7 @@ fn a_thousand_reloads_lose_no_line_and_leave_nothing_behind() {
         assert!(line.ends_with(&format!(" line {count}")), "line {count} is {line:?}");
     }
     eprintln!("{turns} reloads, {count} lines, {after} descriptors before and after");
-    assert!(count > 1000);
+    assert!(count > 1000, "{count}");
 }
 
 #[test]
@@ -333,7 +333,7 @@ c     removed           removed from the table
     wait_until("it is done", SOON, || unit_names(&node) == ["new", "a", "b", "idle", "logd"]);
     wait_until("b is another process", SOON, || node.unit_pid("b").is_some_and(|pid| Some(pid) != before));
     node.wait_state("new", "up");
-    assert!(node.unit("idle").contains("\"off\""));
+    kit::assert_contains(node.unit("idle"), "\"off\"");
 
     write_table(&node, "[unit.a]\nexec = [\"sleep\", \"1\"]\nreday = \"exec\"\n");
     let dir = node.dir.display();
@@ -361,7 +361,7 @@ c     removed           removed from the table
     let old = clusteros_init::control::request::number(stop, 2);
     clusteros_init::sys::signal::queue(node.pid, SIGNAL, old).expect("queued");
     node.wait_for("out", "it was made for another unit table; nothing was changed, ask again");
-    assert!(node.unit("new").contains("\"up\""));
+    kit::assert_contains(node.unit("new"), "\"up\"");
 }
 
 #[test]

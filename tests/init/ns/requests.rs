@@ -82,7 +82,7 @@ fn stale_and_invalid_requests_are_refused() {
     // A request for a unit that does not exist.
     queue_request(&node, 3, Operation::Stop, 1);
     wait_counts(&node, 0, 2);
-    assert!(node.read("run/cluster-os/status.json").contains("there is no unit number 3; nothing was changed"));
+    kit::assert_contains(node.read("run/cluster-os/status.json"), "there is no unit number 3; nothing was changed");
 
     // A signal without a value, and values that are not requests.
     node.signal(SIGNAL);
@@ -92,7 +92,7 @@ fn stale_and_invalid_requests_are_refused() {
         assert!(sent.is_ok(), "{sent:?}");
     }
     wait_counts(&node, 0, 7);
-    assert!(node.read("run/cluster-os/status.json").contains("its number is not a request"));
+    kit::assert_contains(node.read("run/cluster-os/status.json"), "its number is not a request");
 
     // logd belongs to PID 1, so the state machine refuses the request.
     queue_request(&node, 2, Operation::Stop, 1);

@@ -36,8 +36,11 @@ fn notify_from_cgroup_accepts_all_processes_of_a_unit() {
     node.wait_state("open", "up");
     node.wait_for("out", "unable to take a notification for left: process ");
     node.wait_for("out", "unable to take a notification for shut: process ");
-    assert!(node.read("out").contains("is not one of its processes; ignoring further ones until it starts again\n"));
-    assert!(node.read("out").contains("is not its main process; ignoring further ones until it is (notify-from"));
+    kit::assert_contains(
+        node.read("out"),
+        "is not one of its processes; ignoring further ones until it starts again\n",
+    );
+    kit::assert_contains(node.read("out"), "is not its main process; ignoring further ones until it is (notify-from");
     let main = node.unit_pid("open").expect("its pid");
     assert!(kit::children(node.pid).contains(&main), "it is up as its main process");
 
@@ -124,7 +127,7 @@ fn a_service_that_a_command_starts_in_the_background_runs_until_its_unit_is_stop
     let (code, _, err) = crate::initctl_status::initctl(&["stop", "job", "--wait", "--pid", &node.pid.to_string()]);
     assert_eq!(code, Some(0), "{err}");
     assert_eq!(count_sleepers(node.pid), 1, "{err}");
-    assert!(node.unit_pid("web").is_some_and(|pid| kit::fact(pid, "Name") == "sleep"));
+    assert!(node.unit_pid("web").is_some_and(|pid| kit::fact(pid, "Name") == "sleep"), "{}", node.unit("web"));
 
     node.signal(libc::SIGTERM);
     assert_eq!(node.end(), 0);

@@ -81,7 +81,7 @@ fn systemctl_and_journalctl_work_on_a_node() {
     wait_for_hello(2);
     let now = node.unit_pid("web");
     assert_eq!(run_from_outside("systemctl restart web"), plain(0, ""));
-    assert!(node.unit_pid("web").is_some_and(|pid| Some(pid) != now));
+    assert!(node.unit_pid("web").is_some_and(|pid| Some(pid) != now), "{}", node.unit("web"));
     wait_for_hello(3);
     node.wait_for("log/cluster-os/init.log", "asks to restart web");
 
@@ -139,7 +139,7 @@ fn systemctl_and_journalctl_work_on_a_node() {
     assert_eq!(run_from_outside("journalctl -u web.service -o cat"), plain(0, "hello\nbye\nhello\nbye\nhello\n"));
     assert_eq!(run_from_outside("journalctl -u web -o cat -b -n 1"), plain(0, "hello\n"));
     assert_eq!(run_from_outside("journalctl -u slow --no-pager"), plain(0, "-- No entries --\n"));
-    assert!(run_from_outside("journalctl -u init --since -1h").1.contains("asks to restart web"));
+    kit::assert_contains(run_from_outside("journalctl -u init --since -1h").1, "asks to restart web");
 
     // The table has changed on the disk.
     fs::write(node.dir.join("units.toml"), table.replace("what people see", "a web page")).expect("written");

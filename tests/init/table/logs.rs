@@ -105,8 +105,9 @@ fn lines_since_a_time_are_all_shown() {
     assert_eq!(node.run("web --since=2026-01-31 --tail 1"), shown(&at(29, "x")));
     // A duration is relative to now, as in docker and kubectl.
     assert_eq!(node.run("web.service --since 1s"), shown(""));
-    assert!(
-        node.run("web --since soon").2.contains("'soon' for '--since <TIME>': it is not a time (a time is \"10m\", ")
+    kit::assert_contains(
+        node.run("web --since soon").2,
+        "'soon' for '--since <TIME>': it is not a time (a time is \"10m\", ",
     );
 }
 

@@ -29,7 +29,8 @@ fn the_full_budget_covers_the_grace_periods_of_pods() {
     let timeout = |name: &str| table.units.iter().find(|unit| unit.name == name).expect(name).stop_timeout;
 
     assert_eq!([timeout("k3s-node"), timeout("k3s-pods")], [DRAIN_STOP_TIMEOUT, PODS_STOP_TIMEOUT]);
-    assert!(timeout("k3s-node") + timeout("k3s") + 2 * timeout("k3s-pods") <= FULL_BUDGET);
+    let total = timeout("k3s-node") + timeout("k3s") + 2 * timeout("k3s-pods");
+    assert!(total <= FULL_BUDGET, "{total:?}");
 }
 
 /// `gossipd` does not need the cluster key.
@@ -39,7 +40,11 @@ fn gossip_does_not_inherit_the_key_of_the_cluster() {
         parse_table(&[("units.toml".to_owned(), shipped_text())]).unwrap_or_else(|errors| panic!("{errors:#?}"));
     let gossip = table.units.iter().find(|unit| unit.name == "gossip").expect("the unit");
     assert!(gossip.attributes.clear_env);
-    assert!(!gossip.attributes.pass_env.iter().any(|name| name == "CLUSTER_AUTH_KEY"));
+    assert!(
+        !gossip.attributes.pass_env.iter().any(|name| name == "CLUSTER_AUTH_KEY"),
+        "{:?}",
+        gossip.attributes.pass_env
+    );
 }
 
 /// Damages the shipped table in 20,000 ways, from a single bit to whole moved pieces. The parser must not panic, and

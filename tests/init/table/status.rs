@@ -189,7 +189,7 @@ fn times_before_the_epoch_and_after_now() {
     assert_eq!(status.units[0].since, 1_005);
     assert_eq!(status.units[0].until, Some(0));
     assert_eq!(status.started, 0);
-    assert!(status.table().contains("0ms"));
+    kit::assert_contains(status.table(), "0ms");
 }
 
 #[cfg(feature = "ctl")]
@@ -202,7 +202,7 @@ fn what_was_written_reads_back_equal() {
     }
     // Unknown JSON fields, which a newer version may write, are ignored.
     let text = status(&[], None).to_json().replacen('{', "{\"new\":{\"x\":[1]},", 1);
-    assert!(serde_json::from_str::<Status>(&text).is_ok());
+    serde_json::from_str::<Status>(&text).expect("a status");
 }
 
 #[cfg(feature = "ctl")]

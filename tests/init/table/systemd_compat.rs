@@ -181,7 +181,7 @@ fn their_help() {
     for program in ["systemctl", "journalctl"] {
         let page = session("/nowhere", &format!("{program} --help"));
         assert_golden(&format!("systemd_compat/{program}-help.txt"), &page);
-        assert!(session("/nowhere", &format!("{program} --version")).contains(env!("CARGO_PKG_VERSION")));
+        kit::assert_contains(session("/nowhere", &format!("{program} --version")), env!("CARGO_PKG_VERSION"));
     }
     let absent = session("/nowhere", "systemctl is-active wg0");
     assert!(absent.contains("systemctl: error: unable to read "), "{absent}");

@@ -54,7 +54,8 @@ fn every_test_that_is_named_is_there() {
     texts.extend(scripts().into_iter().map(|script| (script.path, script.text)));
     for (path, min_names) in [("tests/CHECKLIST.md", 80), ("src/docs/reference/security.md", 20)] {
         let list = files(path).remove(0).text;
-        assert!(named(&list).count() >= min_names);
+        let count = named(&list).count();
+        assert!(count >= min_names, "{count}");
         super::assert_no_findings(&missing(path, &list, &texts));
     }
 }

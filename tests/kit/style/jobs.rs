@@ -314,9 +314,9 @@ fn nothing_is_published_before_each_half_of_release_has_passed() {
     let table = table();
     let halves = BTreeSet::from_iter(jobs(&table).iter().map(|job| job.tier).filter(|it| it.starts_with("release")));
 
-    assert!(workflow.contains(&format!("half: [{}]", Vec::from_iter(halves).join(", "))));
-    assert!(workflow.contains("run: NEED=all tests/run.sh ${{ matrix.half }}\n"));
-    assert!(workflow.contains("  publish:\n    needs: [ci, release, k3s]\n"));
+    assert!(workflow.contains(&format!("half: [{}]", Vec::from_iter(halves).join(", "))), "{workflow}");
+    assert!(workflow.contains("run: NEED=all tests/run.sh ${{ matrix.half }}\n"), "{workflow}");
+    assert!(workflow.contains("  publish:\n    needs: [ci, release, k3s]\n"), "{workflow}");
 }
 
 #[test]

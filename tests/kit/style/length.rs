@@ -53,7 +53,7 @@ fn too_long(page: &Source) -> Option<Finding> {
 #[test]
 fn no_guide_exceeds_its_limit() {
     let guides = files(GUIDES);
-    assert!(guides.len() > 20);
+    assert!(guides.len() > 20, "{} guides", guides.len());
     assert_no_findings(&guides.iter().filter_map(too_long).collect::<Vec<_>>());
 }
 

@@ -53,7 +53,8 @@ fn broken(page: &Source) -> Vec<Finding> {
 #[test]
 fn every_link_leads_somewhere() {
     let pages: Vec<Source> = files("").into_iter().filter(|source| source.path.ends_with(".md")).collect();
-    assert!(pages.iter().flat_map(|page| page.text.lines()).flat_map(links).count() > 40);
+    let count = pages.iter().flat_map(|page| page.text.lines()).flat_map(links).count();
+    assert!(count > 40, "{count}");
     super::assert_no_findings(&pages.iter().flat_map(broken).collect::<Vec<_>>());
 }
 

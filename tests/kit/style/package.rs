@@ -65,7 +65,7 @@ fn pid_1_is_linked_with_little() {
 
 #[test]
 fn gossipd_is_not_linked_with_clap() {
-    assert!(!cargo_tree(&["--no-default-features", "--features", "gossip"]).contains("clap"));
+    kit::assert_lacks(cargo_tree(&["--no-default-features", "--features", "gossip"]), "clap");
 }
 
 #[test]

@@ -37,7 +37,7 @@ fn the_licence_is_apache_2() {
     let text = files("LICENSE").remove(0).text;
     assert!(text.contains("Apache License"), "{text}");
     assert!(text.contains("Version 2.0, January 2004"), "{text}");
-    assert!(files("Cargo.toml").remove(0).text.contains("\nlicense = \"Apache-2.0\"\n"));
+    kit::assert_contains(files("Cargo.toml").remove(0).text, "\nlicense = \"Apache-2.0\"\n");
 }
 
 #[test]

@@ -296,9 +296,9 @@ fn comments_and_literals_are_blanked() {
     assert_eq!(code.lines().count(), 2);
 
     let tested = Source::planted("src/x.rs", "//!\n#[cfg(test)]\nmod c;\nfn a() {}\n#[cfg(test)]\nmod tests { b() }\n");
-    assert!(tested.product().contains("a()"));
-    assert!(tested.code().contains("b()"));
-    assert!(!tested.product().contains("b()"));
+    kit::assert_contains(tested.product(), "a()");
+    kit::assert_contains(tested.code(), "b()");
+    kit::assert_lacks(tested.product(), "b()");
 }
 
 #[test]

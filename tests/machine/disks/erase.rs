@@ -61,7 +61,8 @@ fn check_only_one_disk_is_erased(first: &Medium, fault: &Fault) -> Result<usize,
 #[test]
 fn a_stick_that_has_written_to_one_disk_finishes_that_and_erases_no_other() {
     for first in [windows(7), Medium::empty(3000 * MIB)] {
-        assert!(check_only_one_disk_is_erased(&first, &Fault::None).expect("no fault") > 50);
+        let cuts = check_only_one_disk_is_erased(&first, &Fault::None).expect("no fault");
+        assert!(cuts > 50, "{cuts}");
     }
 }
 

@@ -89,7 +89,8 @@ fn survives_two_cuts(media: Media, fault: &Fault) -> Result<usize, String> {
 
 #[test]
 fn the_first_boot_survives_every_power_cut() {
-    assert!(survives_two_cuts(new_stick(), &Fault::None).expect("no fault") > 50);
+    let cuts = survives_two_cuts(new_stick(), &Fault::None).expect("no fault");
+    assert!(cuts > 50, "{cuts}");
 }
 
 #[test]
@@ -115,7 +116,8 @@ fn growing_and_repairing_the_table_survive_every_power_cut() {
     assert_eq!(damaged.probe(STICK).gpt.map(|(_, copy)| copy), Some(Copy::Backup));
 
     for medium in [grown, deleted, damaged] {
-        assert!(survives_two_cuts([(STICK, medium)].into(), &Fault::None).expect("no fault") > 1);
+        let cuts = survives_two_cuts([(STICK, medium)].into(), &Fault::None).expect("no fault");
+        assert!(cuts > 1, "{cuts}");
     }
 }
 
@@ -217,12 +219,14 @@ fn install_survives_cuts(target: Medium, fault: &Fault) -> Result<usize, String>
 
 #[test]
 fn an_install_on_an_empty_disk_survives_every_power_cut() {
-    assert!(install_survives_cuts(Medium::empty(3000 * MIB), &Fault::None).expect("no fault") > 50);
+    let cuts = install_survives_cuts(Medium::empty(3000 * MIB), &Fault::None).expect("no fault");
+    assert!(cuts > 50, "{cuts}");
 }
 
 #[test]
 fn an_install_over_another_node_survives_every_power_cut() {
-    assert!(install_survives_cuts(used_stick(9).0, &Fault::None).expect("no fault") > 50);
+    let cuts = install_survives_cuts(used_stick(9).0, &Fault::None).expect("no fault");
+    assert!(cuts > 50, "{cuts}");
 }
 
 #[test]

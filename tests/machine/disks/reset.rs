@@ -56,7 +56,8 @@ fn survives_cuts(fault: &Fault) -> Result<usize, String> {
 
 #[test]
 fn a_reset_survives_every_power_cut() {
-    assert!(survives_cuts(&Fault::None).expect("no fault") > 20);
+    let cuts = survives_cuts(&Fault::None).expect("no fault");
+    assert!(cuts > 20, "{cuts}");
 }
 
 #[test]

@@ -116,7 +116,7 @@ fn a_second_init_changes_nothing() {
         written
     );
     assert!(!second.err.contains("made"), "{}", second.err);
-    assert!(serf_before.contains("\"10.0.0.2\",\n    \"node3:7946\""));
+    assert!(serf_before.contains("\"10.0.0.2\",\n    \"node3:7946\""), "{serf_before}");
 
     // Without the environment, the stored configuration is used.
     let third = node.run(&["init"], &[]);
@@ -137,10 +137,12 @@ fn a_variable_overrides_node_yaml_and_init_logs_the_change() {
     assert!(
         result
             .err
-            .contains("info: /etc/cluster-os/node.yaml: networking.listen_port is now what WIREGUARD_PORT says\n")
+            .contains("info: /etc/cluster-os/node.yaml: networking.listen_port is now what WIREGUARD_PORT says\n"),
+        "{}",
+        result.err
     );
-    assert!(node.text(YAML).contains("listen_port: 51999"));
-    assert!(generation(&node) > before);
+    kit::assert_contains(node.text(YAML), "listen_port: 51999");
+    assert!(generation(&node) > before, "{:?} after {before:?}", generation(&node));
     assert!(!result.err.contains(KEY), "{}", result.err);
     assert!(!result.out.contains(KEY), "{}", result.out);
 }
@@ -243,9 +245,9 @@ fn a_world_readable_node_yaml_with_a_key_gets_mode_0600() {
     let line = "warning: /etc/cluster-os/node.yaml holds the cluster's key, and other users could read it; its mode is 0600 now\n";
     assert!(result.err.contains(line), "{}", result.err);
     assert_eq!(node.mode(YAML), 0o600);
-    assert!(node.text(YAML).ends_with(&key));
+    assert!(node.text(YAML).ends_with(&key), "{}", node.text(YAML));
 
-    assert!(!node.run(&["init"], &[]).err.contains("could read it"));
+    kit::assert_lacks(node.run(&["init"], &[]).err, "could read it");
 }
 
 #[test]
@@ -308,7 +310,7 @@ fn the_keyring_is_created_once_and_then_overrides_the_configured_key() {
     let result = node.init(&[]);
     assert_eq!((result.code, node.text(KEYRING)), (Some(0), rotated), "{}", result.err);
     assert!(!result.err.contains("keyring holds"), "{}", result.err);
-    assert!(node.run(&["info"], &[]).out.contains("\ncluster keys  45e4cf33, d33459ed\n"));
+    kit::assert_contains(node.run(&["info"], &[]).out, "\ncluster keys  45e4cf33, d33459ed\n");
     let tags: serde_json::Value = serde_json::from_str(&node.text(SERF)).unwrap();
     assert_eq!(tags["tags"]["keys"], "45e4cf33d33459ed");
 

@@ -174,7 +174,7 @@ fn lost_or_outdated_versions_bring_back_no_removed_key() {
 
     for mut stored in [History::default(), first.clone()] {
         stored.forget_if_outdated(&own);
-        assert!(!String::from_utf8_lossy(State::booted_from(&own, &stored).effective()).contains("ecdsa"));
+        kit::assert_lacks(String::from_utf8_lossy(State::booted_from(&own, &stored).effective()), "ecdsa");
         assert!(stored.accept(first.chain().clone(), &home(), &own).is_err());
         assert!(stored.accept(keys.next(&first, 'b', "b", false), &home(), &own).is_err());
         assert_eq!(stored.accept(second.chain().clone(), &home(), &own), Ok(()));

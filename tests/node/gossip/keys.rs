@@ -90,7 +90,7 @@ fn a_failed_write_of_the_keyring_is_reported() {
         fs::create_dir(&dir).expect("a directory");
         let output = agents[victim].serf(&["keys", "-install", new]);
         assert!(output.contains("Successfully installed key"), "{output}");
-        assert!(fs::read_to_string(dir.join("keyring")).expect("it is kept").contains(new));
+        kit::assert_contains(fs::read_to_string(dir.join("keyring")).expect("it is kept"), new);
     }
 }
 

@@ -46,8 +46,8 @@ fn run_lifecycle(test: &str, programs: &[Program], key: &str) {
                 agent.tags(name).get("of") == Some(name)
             });
         }
-        assert!(agent.serf(&["members", "-tag", "role=w.b", "-status=alive"]).lines().count() == names.len());
-        assert!(agent.serf(&["members", "-tag", "role=w"]).trim().is_empty());
+        assert_eq!(agent.serf(&["members", "-tag", "role=w.b", "-status=alive"]).lines().count(), names.len());
+        assert_eq!(agent.serf(&["members", "-tag", "role=w"]).trim(), "");
     }
     agents[0].serf(&["tags", "-delete", "role"]);
     wait_until("a tag is gone", EVENTUALLY, || !agents[1].tags(&names[0]).contains_key("role"));
@@ -74,7 +74,7 @@ fn run_lifecycle(test: &str, programs: &[Program], key: &str) {
         let output = agent.query(&["-node", &names[1], "-no-ack", "-relay-factor=1", "load", "you"]).expect(0, 1);
         assert!(output.contains(&format!("Response from '{}'", names[1])), "{output}");
         assert!(!output.contains(&names[0]), "{output}");
-        assert!(agent.serf(&["info"]).contains(&format!("members = {}", names.len())));
+        kit::assert_contains(agent.serf(&["info"]), &format!("members = {}", names.len()));
 
         let (success, output) = agent.try_serf(&["query", "_serf_foo"]);
         assert!(!success, "{output}");
@@ -197,7 +197,7 @@ fn serf_monitor_shows_earlier_and_new_log_lines() {
     monitor.kill().expect("a process of our own");
     monitor.wait().expect("a process of our own");
     // A client that disconnects abruptly does not stop the agent.
-    assert!(ours.serf(&["info"]).contains("members = 1"));
+    kit::assert_contains(ours.serf(&["info"]), "members = 1");
 }
 
 #[test]

@@ -120,14 +120,13 @@ fn startup_errors_have_a_message_and_an_exit_status() {
         let printed = String::from_utf8_lossy(&output.stderr);
 
         assert_eq!(output.status.code(), Some(code), "{arguments:?}: {printed}");
-        assert!(
-            printed.lines().last().is_some_and(|line| line.starts_with("gossipd: error: ") && line.contains(text)),
-            "{printed}"
-        );
+        let last_line = printed.lines().last().unwrap_or_default();
+        assert!(last_line.starts_with("gossipd: error: "), "{printed}");
+        assert!(last_line.contains(text), "{printed}");
     }
 
     let output = Command::new(env!("CARGO_BIN_EXE_gossipd")).arg("-version").output().expect("it runs");
-    assert!(String::from_utf8_lossy(&output.stdout).starts_with("gossipd "));
+    assert!(String::from_utf8_lossy(&output.stdout).starts_with("gossipd "), "{output:?}");
 }
 
 #[test]
@@ -147,7 +146,11 @@ fn readiness_is_notified_and_a_unix_socket_serves_clients() {
 
     let mut buffer = [0; 512];
     let count = receive(|| supervisor.recv(&mut buffer)).expect("a word");
-    assert!(buffer[..count].starts_with(b"READY=1\nSTATUS=member ready at 127.0.0.1:"));
+    assert!(
+        buffer[..count].starts_with(b"READY=1\nSTATUS=member ready at 127.0.0.1:"),
+        "{}",
+        buffer[..count].escape_ascii()
+    );
 
     let mut stream = std::os::unix::net::UnixStream::connect(&socket).expect("a client");
     std::io::Write::write_all(&mut stream, b"\x82\xa7Command\xa9handshake\xa3Seq\x01\x81\xa7Version\x01")

@@ -456,7 +456,7 @@ fn names_can_be_restricted() {
         for (other, is_accepted) in [("good", true), ("not_good", false)] {
             let other = Agent::start(&dir, Ours, other, |_| {});
             let members = crate::client::members(&rpc).expect("members");
-            assert!(members.contains_key("a.b-1"));
+            assert!(members.contains_key("a.b-1"), "{:?}", members.keys());
 
             let joined = Command::new("serf").args(["join", &format!("-rpc-addr={rpc}"), &other.gossip]).output();
             joined.expect("serf runs");

@@ -130,7 +130,7 @@ fn an_error_names_the_address_and_the_cause() {
 
     let closed = error_with(&sandbox, &good.replace(":6443", ":6444"));
     assert_eq!(closed.to_lowercase(), "unable to reach the api at 127.0.0.1:6444: connection refused");
-    assert!(error_with(&sandbox, "").contains("kubelet.kubeconfig: it has no current context; "));
+    kit::assert_contains(error_with(&sandbox, ""), "kubelet.kubeconfig: it has no current context; ");
 
     // k3s has renewed the key, and not yet the certificate.
     let key = |text: &str| text.lines().last().expect("a key").to_owned();
@@ -140,9 +140,8 @@ fn an_error_names_the_address_and_the_cause() {
     assert!(sandbox.text("api").starts_with("renewed GET "), "{}", sandbox.text("api"));
 
     sandbox.write("api.sh", r"printf 'HTTP/1.0 401 Unauthorized\r\n\r\n'");
-    assert!(
-        error_with(&sandbox, &good).starts_with("the API at 127.0.0.1:6443 does not accept this node's credentials")
-    );
+    let refusal = error_with(&sandbox, &good);
+    assert!(refusal.starts_with("the API at 127.0.0.1:6443 does not accept this node's credentials"), "{refusal}");
     sandbox.set("API_AUTHORITY", "another");
     let foreign = "the certificate of the API at 127.0.0.1:6443 is not from the CA that this node knows";
     assert_eq!(error_with(&sandbox, &good), foreign);

@@ -190,7 +190,7 @@ fn three_servers_create_one_cluster_in_every_order_of_events() {
     }
 
     eprintln!("{} states", known.len());
-    assert!(known.len() > 1000);
+    assert!(known.len() > 1000, "{}", known.len());
 }
 
 #[test]
@@ -274,7 +274,7 @@ fn a_server_votes_once_and_begins_with_the_votes_of_all() {
 
     sandbox.write("run/cluster-os/peers.json", &peers(&format!("3{mark}")));
     assert_eq!(child.wait().expect("it ends").code(), Some(0), "{}", sandbox.text("err"));
-    assert!(sandbox.text("etc/rancher/k3s/config.yaml").contains("cluster-init: true"));
+    kit::assert_contains(sandbox.text("etc/rancher/k3s/config.yaml"), "cluster-init: true");
     assert_eq!(sandbox.text(vote).trim(), &*mark);
     assert_eq!(sandbox.text(tag).as_str(), "server\n");
 }
@@ -288,6 +288,6 @@ fn a_server_joins_an_existing_cluster_without_a_vote() {
     sandbox.write("run/cluster-os/peers.json", &peers("server"));
     let result = sandbox.run(&["k3s"]);
     assert_eq!(result.code, Some(0), "{}", result.err);
-    assert!(sandbox.text("etc/rancher/k3s/config.yaml").contains("server: \"https://10.42.0.2:6443\"\n"));
+    kit::assert_contains(sandbox.text("etc/rancher/k3s/config.yaml"), "server: \"https://10.42.0.2:6443\"\n");
     assert!(!sandbox.path("var/lib/cluster-os/k3s-vote").exists());
 }

@@ -162,7 +162,7 @@ fn pods_that_k3s_left_end_with_the_node() {
     let main = node.unit_pid("k3s").expect("its pid");
 
     // k3s has moved itself from the cgroup of its unit into `/k3s`.
-    assert!(tree.procs("k3s").contains(&main));
+    assert!(tree.procs("k3s").contains(&main), "{main} is not in {:?}", tree.procs("k3s"));
     ask(&node, K3S, Operation::Stop);
     node.wait_state("k3s", "off");
     assert!(pods.iter().all(|pid| lives(*pid)), "a stop ended pods: {}", node.read("out"));

@@ -27,7 +27,11 @@ fn kubelets_gates_are_open() {
     assert!(gates.iter().all(|line| line.ends_with(": ok")), "{log}");
     assert_eq!(sandbox.reported("kmsg").as_str(), "opens");
     assert_eq!(sandbox.reported("cgroup").as_str(), "/k3s.service");
-    assert!(tree.procs("k3s.service").contains(&node.unit_pid("k3s").expect("its pid")));
+    assert!(
+        tree.procs("k3s.service").contains(&node.unit_pid("k3s").expect("its pid")),
+        "{:?}",
+        tree.procs("k3s.service")
+    );
     assert_eq!(tree.procs("."), EMPTY);
     assert!(!tree.has("k3s"), "k3s moved itself out of its unit's cgroup");
 

@@ -142,7 +142,7 @@ fn a_password_that_a_power_cut_has_emptied() {
 
     for empty in ["", "\0\0"] {
         sandbox.write(path, empty);
-        assert!(sandbox.run(&["k3s", "--check"]).out.contains("write a new node password"));
+        kit::assert_contains(sandbox.run(&["k3s", "--check"]).out, "write a new node password");
         assert_starts(&sandbox);
         assert_eq!(sandbox.text(path).len(), 33);
     }
@@ -207,7 +207,11 @@ fn cgroups_of_version_1() {
     let kubelet = "var/lib/rancher/k3s/agent/etc/kubelet.conf.d/50-clusteros.conf";
     sandbox.set("NODE_K3S_IGNORE", "kernel-sysctls inotify modules pids cgroup-v2");
     assert_starts(&sandbox);
-    assert!(sandbox.text(kubelet).ends_with("\nkind: KubeletConfiguration\nfailCgroupV1: false\n"));
+    assert!(
+        sandbox.text(kubelet).ends_with("\nkind: KubeletConfiguration\nfailCgroupV1: false\n"),
+        "{}",
+        sandbox.text(kubelet)
+    );
 
     std::fs::remove_file(sandbox.path(kubelet)).expect("taken away");
     sandbox.set("NODE_K3S_IGNORE", "kernel-sysctls inotify modules pids");
@@ -227,7 +231,10 @@ fn without_cap_sys_resource_containerd_must_restrict_oom_scores() {
     assert_starts(&sandbox);
     let directory = "var/lib/rancher/k3s/agent/etc/containerd";
     let settings = sandbox.text(&format!("{directory}/config-v3.toml.d/50-clusteros.toml"));
-    assert!(settings.contains("\n[plugins.'io.containerd.cri.v1.runtime']\n  restrict_oom_score_adj = true\n"));
+    assert!(
+        settings.contains("\n[plugins.'io.containerd.cri.v1.runtime']\n  restrict_oom_score_adj = true\n"),
+        "{settings}"
+    );
 
     // The containerd of this k3s version does not support such files.
     std::fs::remove_file(sandbox.path("report")).expect("taken away");

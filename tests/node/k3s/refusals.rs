@@ -40,7 +40,7 @@ fn a_server_whose_etcd_knows_another_address() {
     let mut sandbox = Sandbox::new("moved", &[("NODE_BOOTSTRAP", "true")]);
     assert_eq!(sandbox.run(&["k3s"]).code, Some(0));
     let address = sandbox.text("var/lib/cluster-os/k3s-address");
-    assert!(sandbox.text("etc/rancher/k3s/config.yaml").contains(&format!("node-ip: \"{}\"", address.trim())));
+    kit::assert_contains(sandbox.text("etc/rancher/k3s/config.yaml"), &format!("node-ip: \"{}\"", address.trim()));
 
     sandbox.write("var/lib/cluster-os/k3s-address", "10.42.0.9\n");
     sandbox.write("var/lib/rancher/k3s/server/db/etcd/member/wal/0.wal", "");
@@ -119,9 +119,13 @@ fn a_foreign_configuration_is_left_alone() {
     sandbox.write("etc/rancher/k3s/config.yaml", "token: mine\n");
     let result = sandbox.run(&["k3s"]);
     assert_eq!(result.code, Some(78), "{}", result.err);
-    assert!(result.err.contains(
-        "config.yaml: node-agent did not write it; copy its settings to k3s.server or k3s.agent in node.yaml"
-    ));
+    assert!(
+        result.err.contains(
+            "config.yaml: node-agent did not write it; copy its settings to k3s.server or k3s.agent in node.yaml"
+        ),
+        "{}",
+        result.err
+    );
     assert_eq!(sandbox.text("etc/rancher/k3s/config.yaml"), "token: mine\n");
 }
 
@@ -133,7 +137,7 @@ fn a_disabled_or_missing_k3s_is_logged_and_exits_with_0() {
     for arguments in [&["k3s"][..], &["k3s", "--check"]] {
         let result = sandbox.run(arguments);
         assert_eq!(result.code, Some(0), "{}", result.err);
-        assert!(format!("{}{}", result.out, result.err).contains("NODE_K3S_ENABLED is false\n"));
+        kit::assert_contains(format!("{}{}", result.out, result.err), "NODE_K3S_ENABLED is false\n");
     }
 
     sandbox.set("NODE_K3S_ENABLED", "true");
@@ -178,7 +182,7 @@ fn values_that_cannot_work() {
     let check = sandbox.run(&["k3s", "--check"]);
     assert_eq!(check.code, Some(78), "{}", check.err);
     assert_eq!(check.err.matches(" k3s.server.").count(), 3, "{}", check.err);
-    assert!(check.err.contains(&refused(&sandbox)[0]));
+    assert!(check.err.contains(&refused(&sandbox)[0]), "{}", check.err);
     // An existing cluster of one node keeps starting.
     sandbox.write("var/lib/rancher/k3s/server/db/etcd/member/wal/0.wal", "");
     assert_eq!(sandbox.run(&["k3s", "--check"]).code, Some(78));
@@ -196,7 +200,7 @@ fn a_node_that_kubernetes_knows_by_another_name() {
     assert_eq!(sandbox.run(&["k3s"]).code, Some(0));
 
     sandbox.write("etc/cluster-os/node.yaml", "k3s: {server: {with-node-id: true}}");
-    assert!(refused(&sandbox).concat().contains("remove with-node-id"));
+    kit::assert_contains(refused(&sandbox).concat(), "remove with-node-id");
 
     sandbox.write("etc/cluster-os/node.yaml", "k3s: {server: {with-node-id: false}}");
     sandbox.set("NODE_NAME", "kitchen");
@@ -237,10 +241,10 @@ fn the_ranges_of_a_cluster_do_not_move() {
         assert_eq!(sandbox.run(&["init"]).code, Some(0));
         assert_eq!(sandbox.run(&["k3s"]).code, Some(0));
         assert!(sandbox.text(config).contains("cluster-cidr: \"10.44.0.0/16\""), "{}", sandbox.text(config));
-        assert!(sandbox.run(&["invite"]).out.contains("10.44.0.0/16"));
+        kit::assert_contains(sandbox.run(&["invite"]).out, "10.44.0.0/16");
 
         sandbox.write("etc/cluster-os/node.yaml", "k3s: {server: {service-cidr: 10.50.0.0/16}}");
-        assert!(refused(&sandbox)[0].contains("service-cidr: this cluster has 10.43.0.0/16"));
+        kit::assert_contains(&refused(&sandbox)[0], "service-cidr: this cluster has 10.43.0.0/16");
 
         // A restored snapshot may really have other ranges.
         sandbox.set("NODE_K3S_IGNORE", &format!("{IGNORED_FINDINGS} node-ip ranges"));

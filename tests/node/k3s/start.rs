@@ -42,7 +42,7 @@ fn the_first_server() {
         assert!(names.contains(&name), "{name} did not reach k3s");
     }
     assert_eq!(sandbox.reported("home"), "/root");
-    assert!(sandbox.reported("path").ends_with("/usr/local/sbin:/usr/local/bin"));
+    assert!(sandbox.reported("path").ends_with("/usr/local/sbin:/usr/local/bin"), "{}", sandbox.reported("path"));
 
     let yaml = sandbox.text("etc/rancher/k3s/config.yaml");
     for line in [
@@ -185,7 +185,7 @@ fn a_first_server_that_lost_its_disk_joins_the_others() {
     let result = sandbox.run(&["k3s"]);
     assert!(result.err.contains("server node1 goes on with its cluster; "), "{}", result.err);
     assert!(!result.err.contains(advice), "{}", result.err);
-    assert!(sandbox.text("etc/rancher/k3s/config.yaml").contains("cluster-init: true\n"));
+    kit::assert_contains(sandbox.text("etc/rancher/k3s/config.yaml"), "cluster-init: true\n");
 }
 
 /// The only other server has died, and this node is to create a new cluster. Gossip shows a dead member for a day, so
@@ -211,7 +211,7 @@ fn only_the_operator_can_abandon_a_dead_server() {
         let result = sandbox.run(&["k3s"]);
         assert!(result.err.contains("server node1 begins the cluster; "), "{}", result.err);
         assert!(!server_file.exists());
-        assert!(sandbox.text("etc/rancher/k3s/config.yaml").contains("cluster-init: true\n"));
+        kit::assert_contains(sandbox.text("etc/rancher/k3s/config.yaml"), "cluster-init: true\n");
     };
 
     assert_joins(&sandbox);
@@ -223,7 +223,7 @@ fn only_the_operator_can_abandon_a_dead_server() {
 
     // If the server returns and then fails again, the operator has to confirm again.
     sandbox.write("run/cluster-os/peers.json", &peers("10.42.0.7"));
-    assert!(sandbox.run(&["k3s"]).err.contains("server node1 joins 10.42.0.7; "));
+    kit::assert_contains(sandbox.run(&["k3s"]).err, "server node1 joins 10.42.0.7; ");
 
     std::fs::remove_file(&server_file).expect("taken away");
     sandbox.write("run/cluster-os/peers.json", &dead);
@@ -355,20 +355,20 @@ fn a_further_server_joins_the_server_that_gossip_shows() {
     // While gossip shows no member, the node keeps the server that it has joined. If a different server is the only one
     // alive, the node switches to it.
     std::fs::remove_file(second.path("run/cluster-os/peers.json")).expect("taken away");
-    assert!(second.run(&["k3s"]).err.contains("server node1 joins 10.42.0.7; "));
+    kit::assert_contains(second.run(&["k3s"]).err, "server node1 joins 10.42.0.7; ");
 
     let other = peers("10.42.0.9");
     let failed = peers("10.42.0.7").replace("\"alive\"", "\"failed\"");
     let entry = failed.split("\"peers\":[").nth(1).and_then(|rest| rest.strip_suffix("]}")).expect("a peer");
     let both = other.replace("\"peers\":[", &format!("\"peers\":[{entry},"));
     second.write("run/cluster-os/peers.json", &both);
-    assert!(second.run(&["k3s"]).err.contains("server node1 joins 10.42.0.9; "));
+    kit::assert_contains(second.run(&["k3s"]).err, "server node1 joins 10.42.0.9; ");
     assert_eq!(second.text("var/lib/cluster-os/k3s-server"), "10.42.0.9\n");
 
     // A server with its own database continues even if there is no other server.
     let alone = Sandbox::new("alone", &[("NODE_ROLES", "server")]);
     std::fs::create_dir_all(alone.path(&ETCD_WAL_DIR[1..])).expect("a directory");
-    assert!(alone.run(&["k3s"]).err.contains("server node1 goes on with its cluster; "));
+    kit::assert_contains(alone.run(&["k3s"]).err, "server node1 goes on with its cluster; ");
 }
 
 #[test]

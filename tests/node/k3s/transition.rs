@@ -70,7 +70,7 @@ fn a_server_moves_by_one_minor_version_after_a_snapshot() {
     // A directory in place of the temporary file makes the snapshot fail.
     let obstacle = server.path(&format!("{DATABASES}/before-minor-upgrade.db.part"));
     std::fs::create_dir(&obstacle).expect("a directory");
-    assert!(refusal(&mut server, "1.34.1", "").expect("no start without a snapshot").contains("unable to write"));
+    kit::assert_contains(refusal(&mut server, "1.34.1", "").expect("no start without a snapshot"), "unable to write");
     std::fs::remove_dir(obstacle).expect("removed");
 
     for version in ["1.34.1", "1.34.2", "1.34.1"] {
@@ -102,7 +102,7 @@ fn harmful_options_start_only_on_data_without_a_record() {
     assert!(status.contains("flannel-external-ip sends"), "{status}");
 
     assert_eq!(refusal(&mut server, "1.37.0", both), None);
-    assert!(server.run(&["config"]).out.contains("flannel-external-ip: it sends"));
+    kit::assert_contains(server.run(&["config"]).out, "flannel-external-ip: it sends");
 }
 
 #[test]

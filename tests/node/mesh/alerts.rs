@@ -64,7 +64,7 @@ fn a_sender_that_loses_its_power_is_reported_and_then_its_recovery() {
 
     for number in [2, 3] {
         let (_, archive, _) = cluster[number].cli(&["support", "-"]);
-        assert!(archive.contains("\"heartbeat\": \"[redacted]\""));
+        assert!(archive.contains("\"heartbeat\": \"[redacted]\""), "{archive}");
         let shown = [archive, cluster[number].log(), cluster[number].cli(&["config"]).1].concat();
         assert!(!shown.contains(TOPIC), "{shown}");
         assert!(!shown.contains(PULSE), "{shown}");
@@ -93,13 +93,13 @@ fn the_only_sender_says_that_its_posts_fail_and_finds_a_failing_disk() {
     assert!(within(EVENTUALLY, fails), "{}", cluster[1].log());
     assert!(cluster[1].has_finding("alerts from this node fail"));
     cluster.run(1, &["status", "--check"]);
-    assert!(!cluster[1].log().contains(TOPIC));
+    kit::assert_lacks(cluster[1].log(), TOPIC);
 
     let file = root.join("etc/cluster-os/node.yaml");
     let text = kit::read(&file).expect("node.yaml");
     fs::write(file, text.replace(":1/", &format!(":{}/", receiver.port))).expect("node.yaml");
     receiver.await_post(": the disk /dev/sdb (WD 7) fails its SMART check; ");
-    assert!(cluster[1].cli(&["status"]).1.contains("\nwarning    the disk /dev/sdb (WD 7) fails"));
+    kit::assert_contains(cluster[1].cli(&["status"]).1, "\nwarning    the disk /dev/sdb (WD 7) fails");
 }
 
 #[test]

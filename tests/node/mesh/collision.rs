@@ -123,7 +123,7 @@ fn three_nodes_resolve_an_address_collision_and_keep_the_result_after_a_crash() 
 fn three_that_have_one_address_agree_within_two_seconds() {
     let took = collide_and_restart();
     eprintln!("three nodes with one address agree after {took:?}");
-    assert!(took <= MAX_AGREEMENT_TIME);
+    assert!(took <= MAX_AGREEMENT_TIME, "{took:?}");
 }
 
 /// Connects three nodes with the same address, and checks that they keep their new addresses after a restart. Returns

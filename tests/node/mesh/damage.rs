@@ -43,7 +43,7 @@ fn a_node_with_a_damaged_file_decides_nothing_until_a_peer_has_supplied_the_rest
     cluster.await_status(2, "wrong      membership.json was damaged");
     cluster[2].restart_agent();
     cluster.await_status(2, "wrong      membership.json was damaged");
-    assert!(cluster.refused(2, &["invite"]).contains("was damaged"));
+    kit::assert_contains(cluster.refused(2, &["invite"]), "was damaged");
     assert!(cluster.path(2, "membership.damaged").exists());
 
     cluster.heal();

@@ -14,7 +14,7 @@ use kit::{EVENTUALLY, wait_until};
 fn one_command_expels_the_nodes_that_left_and_none_that_failed() {
     need!(no_wireguard());
     let mut cluster = Cluster::new(4);
-    assert!(cluster.run(1, &["expel", "--left"]).contains("no member has left"));
+    kit::assert_contains(cluster.run(1, &["expel", "--left"]), "no member has left");
     let left = [3, 4].map(|number| cluster.shut_down(number));
     let failed = cluster.power_off(2);
     let mut names = left.each_ref().map(|node| node.interface.clone());
@@ -46,7 +46,7 @@ fn an_ephemeral_node_is_forgotten_when_it_leaves_and_can_join_again() {
     worker.ephemeral = "true";
     let mut cluster = Cluster::of([Node::new(), Node::new(), worker].map(|node| (node, Gossip::Ours)));
 
-    assert!(cluster.run(1, &["invite", "--env", "--ephemeral"]).contains("\nNODE_EPHEMERAL=true\n"));
+    kit::assert_contains(cluster.run(1, &["invite", "--env", "--ephemeral"]), "\nNODE_EPHEMERAL=true\n");
     let stores = |cluster: &Cluster, number, text: &str| {
         kit::read(cluster.path(number, "membership.json")).is_ok_and(|file| file.contains(text))
     };
@@ -63,7 +63,7 @@ fn an_ephemeral_node_is_forgotten_when_it_leaves_and_can_join_again() {
         });
     }
 
-    assert!(!cluster.run(1, &["keys", "list"]).contains("has left"));
+    kit::assert_lacks(cluster.run(1, &["keys", "list"]), "has left");
     cluster.power_on(3, worker);
     assert_eq!(cluster.converge(&[1, 2, 3], &[]), OLD.1);
 
@@ -99,15 +99,15 @@ fn a_killed_ephemeral_node_is_no_fault_and_only_its_expulsion_changes_the_key() 
     let names = [2, 3].map(|number| cluster.power_off(number).interface.clone());
     wait_until("they have failed", EVENTUALLY, || names.iter().all(|it| peer(&cluster[1], it)["status"] == "failed"));
     assert!(report(&cluster[1])["missing"].is_null());
-    assert!(!cluster.run(1, &["status"]).contains("node-agent remove"));
+    kit::assert_lacks(cluster.run(1, &["status"]), "node-agent remove");
     assert_eq!(cluster.run(1, &["nodes"]).lines().count(), 2);
 
-    assert!(cluster.run(1, &["remove", &names[0]]).contains("keeps its key"));
+    kit::assert_contains(cluster.run(1, &["remove", &names[0]]), "keeps its key");
     wait_until("its tunnel is closed", CONVERGENCE, || cluster[1].node.dump().peers.len() == 1);
     let next = cluster.add(Node::new(), Gossip::Ours);
     cluster.join(next, 1);
     assert_eq!(cluster.converge(&[1, next], &[]), OLD.1);
 
-    assert!(!cluster.run(1, &["expel", &names[1]]).contains(&format!("away: {}", names[0])));
+    kit::assert_lacks(cluster.run(1, &["expel", &names[1]]), &format!("away: {}", names[0]));
     assert_ne!(cluster.converge(&[1, next], &[]), OLD.1);
 }

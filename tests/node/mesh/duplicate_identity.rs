@@ -105,7 +105,7 @@ fn a_copied_disk_has_no_tunnels_until_it_has_an_identity_of_its_own() {
             && stderr.contains(&wrong)
             && stderr.contains("identity.json.copied && initctl restart identity")
     });
-    assert!(copy.node.dump().peers.is_empty());
+    assert!(copy.node.dump().peers.is_empty(), "{:?}", copy.node.dump());
 
     for running in &running_nodes[1..] {
         await_reason(

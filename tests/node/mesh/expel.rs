@@ -92,7 +92,7 @@ fn a_stolen_node_is_out_for_good() {
     let new = state_file(&running_nodes[0], "keyring");
     assert_eq!(state_file(&running_nodes[1], "keyring"), new.clone());
     assert_eq!(state_file(&running_nodes[2], "keyring"), old.clone());
-    assert!(!new.contains(old.split('"').nth(1).expect("a key")));
+    assert!(!new.contains(old.split('"').nth(1).expect("a key")), "{new}");
     wait_until("its tunnels are closed", SETTLE_TIMEOUT, || {
         running_nodes[..2].iter().all(|running| running.node.dump().peers.len() == 1)
     });
@@ -104,7 +104,7 @@ fn a_stolen_node_is_out_for_good() {
 
     let message = format!("{} has expelled this node: ", names[0]);
     wait_until("its status says so", SETTLE_TIMEOUT, || running_nodes[2].cli(&["status"]).1.contains(&message));
-    assert!(running_nodes[2].cli(&["status", "--check"]).2.contains(&message));
+    kit::assert_contains(running_nodes[2].cli(&["status", "--check"]).2, &message);
     assert_ne!(running_nodes[2].cli(&["join", &Router::address(1).to_string()]).0, Some(0));
 
     let (sent, lost) = traffic.end();

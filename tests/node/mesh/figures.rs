@@ -340,7 +340,8 @@ fn membership(count: usize) -> Membership {
         changes.push(process(&members));
     }
     // A peer that announces another port keeps its endpoint until its session is dead.
-    assert!(changes.iter().all(|(_, done, bytes)| *done <= 2 && *bytes < 400), "{changes:?}");
+    assert!(changes.iter().all(|(_, done, _)| *done <= 2), "{changes:?}");
+    assert!(changes.iter().all(|(_, _, bytes)| *bytes < 400), "{changes:?}");
     let bytes = changes.iter().map(|(_, _, bytes)| *bytes).max().unwrap_or(0);
 
     let unchanged = (0..5).map(|_| process(&members).0).collect();

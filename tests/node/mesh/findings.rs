@@ -138,7 +138,7 @@ fn a_single_node_reports_its_own_faults_also_with_a_read_only_disk() {
     node.run("cd /run/cluster-os; : >/run/empty; mount --bind /run/empty peers.json");
     site.receiver.await_post("n1: unhealthy: unable to read /run/cluster-os/peers.json");
     node.await_open_fault("unable to read /run/cluster-os/peers.json");
-    assert!(node.shell("node-agent status").2.contains("unable to read /run/cluster-os/peers.json"));
+    kit::assert_contains(node.shell("node-agent status").2, "unable to read /run/cluster-os/peers.json");
 }
 
 /// Tags: long
@@ -191,7 +191,8 @@ fn the_warnings_of_a_machine_are_posted() {
     faulty.run("echo '# mine' >/etc/cluster-os/units.d/mine.toml");
     // Other machines have the same image, so the post about its age names no node.
     faulty.await_finding(" days old");
-    assert!(site.receiver.await_post(" days old").lines().any(|line| line.starts_with("the image 1-20200101 is ")));
+    let age_post = site.receiver.await_post(" days old");
+    assert!(age_post.lines().any(|line| line.starts_with("the image 1-20200101 is ")), "{age_post}");
     for text in ["SSH has a temporary host key", "the edit of /etc/cluster-os/units.d/mine.toml"] {
         assert_shown(&site, &faulty, &sender, text);
     }
@@ -220,6 +221,6 @@ fn this_version_and_the_last_release_post_each_others_faults() {
         machines[1].run("echo 'networking: [' >>/etc/cluster-os/node.yaml");
         machines[1].run(FILL_DISK);
         site.receiver.await_post("n2: the disk of /var is ");
-        assert!(site.receiver.await_post("/etc/cluster-os/node.yaml").contains("n2: unhealthy: "));
+        kit::assert_contains(site.receiver.await_post("/etc/cluster-os/node.yaml"), "n2: unhealthy: ");
     }
 }

@@ -88,12 +88,12 @@ fn each_kind_is_in_the_status_in_nodes_and_in_a_post() {
     }
 
     machine.await_finding("accepts a repair stick with a key that the expelled n2 knew");
-    assert!(!machine.run("node-agent alerts").contains("repair stick"));
+    kit::assert_lacks(machine.run("node-agent alerts"), "repair stick");
 
     let status = machine.status();
     assert!(status.contains("/dev/sdb gives no SMART verdict"), "{status}");
     assert_eq!(["no SMART verdict", "replace it", CRASH].map(|text| status.matches(text).count()), [1; 3], "{status}");
-    assert!(site.receiver.posts("no SMART verdict").is_empty());
+    assert!(site.receiver.posts("no SMART verdict").is_empty(), "{:?}", site.receiver.posts("no SMART verdict"));
 }
 
 /// Tags: long
@@ -177,7 +177,7 @@ fn a_machine_that_has_left_sends_nothing_and_the_new_key_ends_the_leak() {
     for (machine, key) in [(by_cluster_yaml, [2; 32]), (by_node_yaml, [3; 32])] {
         set_key(machine, &STANDARD.encode(key));
         await_status(machine, "sends nothing to alerts.url and alerts.heartbeat of its former cluster");
-        assert!(machine.shell("node-agent alerts test").2.contains("former cluster"));
+        kit::assert_contains(machine.shell("node-agent alerts test").2, "former cluster");
     }
 
     // Counts the requests to the URLs of the machine `home`, or to all other URLs.

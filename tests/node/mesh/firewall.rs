@@ -420,7 +420,7 @@ fn nodes_with_an_empty_list_form_a_mesh_in_which_every_port_is_open() {
     let to = &one.node.namespace;
     wait_until("VXLAN in the mesh", SOON, || arrives(from, at(one.node.address, 8472), to));
     assert!(!arrives(from, at(NODE, 9), to));
-    assert!(one.cli(&["status"]).1.contains("\nfirewall   the mesh is closed; open ports: gossip, WireGuard\n"));
+    kit::assert_contains(one.cli(&["status"]).1, "\nfirewall   the mesh is closed; open ports: gossip, WireGuard\n");
 }
 
 #[test]
@@ -526,7 +526,7 @@ fn the_tables_are_restored_after_every_change_and_removed_with_the_interface() {
 
     assert_eq!(running.cli(&["wg0", "--down"]).0, Some(0));
     wait_until("the agent sees no interface", SETTLE_TIMEOUT, || running.log().contains("there is no WireGuard link"));
-    assert!(tables(host).is_empty());
+    assert!(tables(host).is_empty(), "{:?}", tables(host));
     assert!(firewall_status(&running).is_null());
     assert_eq!(sh(host, "nft list tables"), "table ip other\n");
 
@@ -588,7 +588,7 @@ fn disabling_the_firewall_removes_the_tables() {
     running.reconfigure(NODE, "firewall: false\n");
     let host = &running.node.namespace;
     wait_until("the status", EVENTUALLY, || running.cli(&["status"]).1.contains("\nfirewall   off in node.yaml: "));
-    assert!(tables(host).is_empty());
+    assert!(tables(host).is_empty(), "{:?}", tables(host));
     assert!(arrives(&neighbour, at(running.node.address, 9), host));
     assert_eq!(running.cli(&["status", "--check"]).0, Some(0));
 }
@@ -612,7 +612,7 @@ fn a_mistake_is_shown_and_neither_opens_the_mesh_nor_closes_ssh() {
     let (code, _, error) = running.cli(&["config"]);
     assert_eq!(code, Some(78), "{error}");
     assert!(error.contains(&message), "{error}");
-    assert!(running.cli(&["status"]).1.contains(&format!("\nmistake    node.yaml, {message}")));
+    kit::assert_contains(running.cli(&["status"]).1, &format!("\nmistake    node.yaml, {message}"));
     assert_eq!(firewall_status(&running)["allow"], json!(["80", "22/tcp"]));
 }
 
@@ -641,7 +641,7 @@ fn status_says_that_the_mesh_is_open_if_the_kernel_refuses() {
     let mut running = RunningNode::start(node, NODE);
     let open = "the mesh is OPEN to the neighbours of this host";
     let cause = "nftables refuses the table clusteros: operation not permitted\n";
-    assert!(running.cli(&["status"]).1.contains(&format!("\nfirewall   {open}: {cause}")));
+    kit::assert_contains(running.cli(&["status"]).1, &format!("\nfirewall   {open}: {cause}"));
     assert_eq!(firewall_status(&running)["mesh"], "open");
     let (code, line, _) = running.cli(&["status", "--check"]);
     assert_eq!(code, Some(0), "a default fails no health check: {line}");

@@ -50,8 +50,12 @@ fn the_first_cluster_yaml_takes_over_what_the_machines_have_in_common() {
     eventually("the other machine has the zone", || second.run("date +%z").trim() == "+0400");
 
     second.run("node-agent alerts test");
-    assert!(site.receiver.requests().iter().any(|(head, _)| head.starts_with("POST /moved")));
-    assert!(second.run("cat /config/node.yaml").contains("2d"));
+    assert!(
+        site.receiver.requests().iter().any(|(head, _)| head.starts_with("POST /moved")),
+        "{:?}",
+        site.receiver.requests()
+    );
+    kit::assert_contains(second.run("cat /config/node.yaml"), "2d");
 }
 
 #[test]

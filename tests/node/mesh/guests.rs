@@ -63,7 +63,7 @@ fn a_guest_reaches_the_nodes_and_nothing_of_their_own() {
     );
     sh(&gateway.namespace, &format!("nft flush ruleset; {service}"));
     wait_until("the rules are restored", CONVERGENCE, || laptop.delivers((later.address, 9), &later.namespace));
-    assert!(sh(&gateway.namespace, "nft list ruleset").contains(" masquerade"));
+    kit::assert_contains(sh(&gateway.namespace, "nft list ruleset"), " masquerade");
     for node in [gateway, later] {
         assert!(!laptop.connects((node.address, 7946)));
         assert!(!laptop.connects((node.address, 7373)));
@@ -121,7 +121,7 @@ fn a_guest_survives_changes_of_the_cluster_until_it_is_removed() {
     let gateway = cluster.power_off(1);
     wait_until("the gateway is away", EVENTUALLY, || guest_list(&cluster, 2)["away"] == json!([gateway.interface]));
     assert!(laptop.reaches(&cluster[2].node));
-    assert!(cluster.run(2, &["guest", "remove", "phone"]).contains("\naway: "));
+    kit::assert_contains(cluster.run(2, &["guest", "remove", "phone"]), "\naway: ");
     cluster.power_on(1, gateway);
     wait_until("it has only the laptop", CONVERGENCE, || {
         guest_list(&cluster, 1)["guests"].as_array().is_some_and(|guests| guests.len() == 1)
@@ -148,7 +148,7 @@ fn a_guest_whose_gateway_is_gone_is_reported_and_the_advice_renews_it() {
     let new = cluster.run(2, &advice.split(' ').collect::<Vec<_>>());
     let private = file.lines().find(|line| line.starts_with("PrivateKey = ")).expect("a private key");
     assert!(start_laptop(&cluster, &new.replace("# PrivateKey =", private)).reaches(&cluster[2].node));
-    assert!(!cluster.run(2, &["guest", "list"]).contains("review"));
+    kit::assert_lacks(cluster.run(2, &["guest", "list"]), "review");
 }
 
 /// The agent checks the device at each link event, and turns forwarding on at each check.

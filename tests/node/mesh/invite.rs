@@ -138,7 +138,11 @@ fn after_a_rotation_an_invitation_joins_the_mesh_and_k3s() {
 
     let join_key = variables.lines().find_map(|line| line.strip_prefix("CLUSTER_AUTH_KEY=")).expect("a key");
     for invited in [&first, &third, &fourth] {
-        assert!([join_key, KEY, TOKEN].iter().all(|secret| !invited.text("log").contains(secret)));
+        assert!(
+            [join_key, KEY, TOKEN].iter().all(|secret| !invited.text("log").contains(secret)),
+            "{}",
+            invited.text("log")
+        );
     }
     let dead = format!("{}:7000", Router::address(3));
     wait_until("an invitation without the dead node", EVENTUALLY, || !first.run(&["invite"]).contains(&dead));

@@ -91,7 +91,9 @@ fn cluster<const N: usize>(site: &Site, roles: [&str; N]) -> [Machine; N] {
     offer_k3s(site, FIRST);
     let machines = std::array::from_fn(|index| plan(site, index as u8 + 1, roles[index]).start());
     await_connected(&machines);
-    machines.iter().for_each(|machine| await_k3s(machine, FIRST));
+    for machine in &machines {
+        await_k3s(machine, FIRST);
+    }
     machines
 }
 
@@ -144,7 +146,7 @@ fn a_broken_k3s_stops_at_the_first_server_and_only_a_patch_release_goes_back() {
     let stuck = first_to_try(&site, &machines, "1.35.13");
     machines.iter().for_each(|machine| await_status(machine, "It stays, because"));
     await_status(stuck, "node-agent etcd restore");
-    assert!(stuck.run("k3s --version").contains("1.35.13"));
+    kit::assert_contains(stuck.run("k3s --version"), "1.35.13");
 
     // The recovery begins with a stop of k3s. The old binary then returns, but does not start until etcd is restored.
     stuck.run("initctl stop k3s --wait");
@@ -262,7 +264,7 @@ fn a_broken_patch_release_of_the_list_stops_at_the_first_server() {
     await_status(first, "k3s 1.34 gets no more security fixes");
     // The other server still has the list with the broken release.
     let nodes = first.shell("node-agent nodes --json").1.replace([' ', '\n'], "");
-    assert!(nodes.contains(r#""failed":{"minor":34,"patch":13"#));
+    assert!(nodes.contains(r#""failed":{"minor":34,"patch":13"#), "{nodes}");
 }
 
 #[test]
@@ -301,7 +303,7 @@ fn the_server_goes_first_and_skips_no_minor_version() {
     share(&site, &agent, "1.35.1");
     await_k3s(&agent, "1.35.1");
     assert_eq!(starters(&site, "1.35.1"), ["n1", "n2"]);
-    assert!(starters(&site, "1.36.1").is_empty());
+    assert!(starters(&site, "1.36.1").is_empty(), "{:?}", starters(&site, "1.36.1"));
 }
 
 #[test]
@@ -317,7 +319,7 @@ fn an_agent_waits_for_a_server_that_overrides_the_binary() {
 
     share(&site, &machines[0], "1.35.1");
     await_status(&machines[1], "too new for a server that runs 1.34.2");
-    assert!(starters(&site, "1.35.1").is_empty());
+    assert!(starters(&site, "1.35.1").is_empty(), "{:?}", starters(&site, "1.35.1"));
 }
 
 #[test]
@@ -328,7 +330,7 @@ fn a_reinstalled_first_server_joins_although_it_knows_no_node() {
     let machines = [plan(&site, 1, "server").at_boot(WIPE).start(), plan(&site, 2, "server").start()];
     let [first, second] = &machines;
     machines.iter().for_each(|machine| await_k3s(machine, FIRST));
-    assert!(first.run("cat /etc/rancher/k3s/config.yaml").contains("cluster-init"));
+    kit::assert_contains(first.run("cat /etc/rancher/k3s/config.yaml"), "cluster-init");
 
     first.power_off();
     eventually("gossip misses it", || second.run("cat /run/cluster-os/peers.json").contains("\"failed\""));
@@ -358,7 +360,7 @@ fn a_reinstalled_first_server_waits_for_a_server_that_gossip_has_forgotten() {
 
     second.power_on();
     await_k3s(first, FIRST);
-    assert!(!first.run("cat /etc/rancher/k3s/config.yaml").contains("cluster-init"));
+    kit::assert_lacks(first.run("cat /etc/rancher/k3s/config.yaml"), "cluster-init");
 }
 
 /// The plan of a server that creates a Kubernetes cluster at once, without waiting for an existing one.
@@ -399,7 +401,7 @@ fn a_first_server_with_a_join_key_or_seeds_waits_for_its_cluster() {
 
     first.power_on();
     await_k3s(&invited, FIRST);
-    assert!(!invited.run("cat /etc/rancher/k3s/config.yaml").contains("cluster-init"));
+    kit::assert_lacks(invited.run("cat /etc/rancher/k3s/config.yaml"), "cluster-init");
 }
 
 #[test]
@@ -431,7 +433,7 @@ fn a_second_kubernetes_is_joined_by_no_node_and_the_remedy_ends_it() {
     agent.run("rm /var/lib/rancher/k3s/agent/server-ca.crt && initctl restart k3s --wait");
     assert_eq!(agent.run("cat /var/lib/rancher/k3s/agent/server-ca.crt"), old_ca);
     old.run("initctl restart k3s --wait");
-    assert!(old.run("cat /etc/rancher/k3s/config.yaml").contains("cluster-init"));
+    kit::assert_contains(old.run("cat /etc/rancher/k3s/config.yaml"), "cluster-init");
 
     let status = new.shell("node-agent status --json").1;
     let (_, advice) = status.split_once("its servers, type: ").expect(&status);
@@ -476,7 +478,7 @@ fn an_image_whose_own_k3s_is_refused_is_rolled_back() {
     let told = assert_rolls_back(&machine, "2", Check::K3sSupply);
     assert!(told.contains("first upgrade to the newest k3s 1.35"), "{told}");
     await_k3s(&machine, FIRST);
-    assert!(starters(&site, "1.36.1").is_empty());
+    assert!(starters(&site, "1.36.1").is_empty(), "{:?}", starters(&site, "1.36.1"));
 }
 
 /// Gives the machine another address, by appending a 0 to the old one.

@@ -93,7 +93,7 @@ fn a_spare_rsa_key_removes_a_lost_key_and_its_session_behind_an_unusable_setting
         assert_eq!(spare.join().expect("a session"), Some(0));
     });
     await_only_b(&site, second);
-    assert!(!second.run("cat /etc/cluster-os/node.yaml").contains("virtual_ip"));
+    kit::assert_lacks(second.run("cat /etc/cluster-os/node.yaml"), "virtual_ip");
 
     first.power_off();
     assert_boots_with_only_b(&site, second);
@@ -115,7 +115,7 @@ fn a_file_that_leaves_no_way_in_needs_force() {
 
     assert_refused(share(&site, "a", machine, &["a"], "firewall: {allow: [80, 443]}\n"), "it closes port 22");
     fs::copy(site.laptop.directory.join("cluster.yaml"), site.shared.join("signed")).expect("a copy");
-    assert!(machine.run("node-agent config apply --all --force /shared/signed").contains("on trial"));
+    kit::assert_contains(machine.run("node-agent config apply --all --force /shared/signed"), "on trial");
 }
 
 #[test]
@@ -227,8 +227,8 @@ fn a_firewall_under_which_the_peers_are_lost_is_not_passed_on() {
     // No valid firewall closes the ports of the mesh, so a link that goes down simulates a firewall that does.
     second.run("ip link set wire down");
     assert_refused(first.shell("node-agent config confirm"), "since it began, ");
-    assert!(!first.run("node-agent config export").contains("8080"));
-    assert!(first.run("node-agent config confirm --force && node-agent config export").contains("8080"));
+    kit::assert_lacks(first.run("node-agent config export"), "8080");
+    kit::assert_contains(first.run("node-agent config confirm --force && node-agent config export"), "8080");
 
     let (code, _, error) = second.shell("node-agent config confirm");
     assert_eq!(code, Some(0), "{error}");

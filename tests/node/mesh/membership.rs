@@ -75,7 +75,7 @@ fn a_node_without_its_agent_is_named_and_catches_up() {
     need!(no_wireguard());
     let mut cluster = Cluster::new(4);
     cluster[2].agent.end();
-    assert!(cluster.refused(2, &["keys", "rotate"]).contains("node-agent does not run; "));
+    kit::assert_contains(cluster.refused(2, &["keys", "rotate"]), "node-agent does not run; ");
     let output = cluster.refused(1, &["expel", cluster.name(3)]);
     assert!(
         output.contains(&format!("goes on by itself, but waits for {}, where gossip runs", cluster.name(2))),
@@ -98,7 +98,7 @@ fn a_node_without_its_agent_is_named_and_catches_up() {
     assert!(output.contains(" may know it; "), "{output}");
     assert!(output.contains(cluster.name(3)), "{output}");
     // The status gives no advice on reconnecting the expelled hosts.
-    assert!(!cluster.run(1, &["status"]).contains(&Router::address(3).to_string()));
+    kit::assert_lacks(cluster.run(1, &["status"]), &Router::address(3).to_string());
 }
 
 /// A node that shared a partition with a stolen node rejoins. The thief's new identity and its `expel` have no effect.
@@ -170,7 +170,7 @@ fn two_sides_that_expel_each_other_say_so_and_the_owner_chooses_one() {
         let ours = cluster.name(ours);
         let theirs = cluster.name(theirs);
         cluster.await_status(number, &format!("wrong      {ours} and {theirs} have expelled each other"));
-        assert!(cluster.refused(number, &["status", "--check"]).contains("run 'node-agent invite' there"));
+        kit::assert_contains(cluster.refused(number, &["status", "--check"]), "run 'node-agent invite' there");
     }
     assert_eq!(cluster.keyring(1), cluster.keyring(2));
     assert_ne!(cluster.keyring(2), cluster.keyring(4));
@@ -252,8 +252,9 @@ fn a_thief_of_the_key_is_shut_out_by_a_rotation_and_its_node_says_why() {
     let thief = cluster.add(node, Gossip::Ours);
     cluster.await_status(thief, "this node's key is superseded");
 
-    assert!(
-        cluster.refused(thief, &["status", "--check"]).contains("run 'node-agent invite' on a node of the cluster")
+    kit::assert_contains(
+        cluster.refused(thief, &["status", "--check"]),
+        "run 'node-agent invite' on a node of the cluster",
     );
     cluster.refused(thief, &["join", &Router::address(2).to_string()]);
     cluster.converge(&[1, 2], &[thief]);
@@ -261,7 +262,7 @@ fn a_thief_of_the_key_is_shut_out_by_a_rotation_and_its_node_says_why() {
     // A node of another cluster does not even learn that a key is superseded.
     let neighbour = cluster.add(Node::with_key(NEW.1), Gossip::Ours);
     cluster.refused(neighbour, &["join", &Router::address(2).to_string()]);
-    assert!(!cluster.run(neighbour, &["status"]).contains("key is superseded"));
+    kit::assert_lacks(cluster.run(neighbour, &["status"]), "key is superseded");
     cluster.converge(&[1, 2], &[thief, neighbour]);
 }
 
@@ -310,7 +311,7 @@ fn a_serf_agent_holds_up_the_new_key_and_the_status_names_it() {
     assert!(cluster[1].has_finding("may know the key in use"));
 
     // Serf's key commands would send the key to the expelled node, which is still a gossip member.
-    assert!(cluster.refused(1, &["keys", "install", NEW.1]).contains("could read it on its way"));
+    kit::assert_contains(cluster.refused(1, &["keys", "install", NEW.1]), "could read it on its way");
     cluster.refused(1, &["keys", "rotate"]);
     cluster.refused(1, &["invite"]);
     assert_eq!(cluster.keyring(3), [OLD.1]);

@@ -74,7 +74,7 @@ fn a_home_finds_its_server_after_a_reboot_and_at_a_new_address_after_a_key_rotat
 fn a_missing_member_is_a_warning_with_its_time_until_it_is_removed() {
     need!(no_wireguard());
     let mut cluster = Cluster::new(3);
-    assert!(cluster.run(1, &["metrics"]).contains("\nclusteros_mesh_missing_members 0\n"));
+    kit::assert_contains(cluster.run(1, &["metrics"]), "\nclusteros_mesh_missing_members 0\n");
     let name = cluster.name(3).to_owned();
     let began = now();
     cluster[3].leave();
@@ -82,13 +82,13 @@ fn a_missing_member_is_a_warning_with_its_time_until_it_is_removed() {
     let warning = format!("{name} is missing, last seen 2");
     cluster.await_status(1, &format!("\nwarning    {warning}"));
     let seen = report(&cluster[1])["missing"][0]["last_seen"].as_u64().expect("a time");
-    assert!((began..=now()).contains(&seen));
+    assert!((began..=now()).contains(&seen), "seen at {seen}, began at {began}");
 
     // After a reboot gossip does not know the member any more.
     let node = cluster.power_off(1);
     cluster.power_on(1, node);
     cluster.converge(&[1, 2], &[]);
-    assert!(cluster[1].cli(&["status", "--check"]).1.contains(&format!("; warning: {warning}")));
+    kit::assert_contains(cluster[1].cli(&["status", "--check"]).1, &format!("; warning: {warning}"));
     let metrics = cluster.run(1, &["metrics"]);
     let sample = format!("_last_seen_time_seconds{{peer=\"{name}\",");
     assert!(metrics.lines().any(|line| line.contains(&sample) && line.ends_with(&format!(" {seen}"))), "{metrics}");

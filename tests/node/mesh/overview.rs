@@ -188,7 +188,7 @@ fn the_archive_for_a_bug_report_has_no_key_in_any_encoding() {
     let path = root.join("report.tar");
     let name = path.to_str().expect("text");
     assert_eq!(cluster.run(1, &["support", name]), format!("{name}\n"));
-    assert!(cluster.refused(1, &["support", name]).contains("name another file"));
+    kit::assert_contains(cluster.refused(1, &["support", name]), "name another file");
     assert_eq!(fs::metadata(&path).expect("the archive").permissions().mode() & 0o777, 0o600);
 
     let archive = String::from_utf8_lossy(&fs::read(&path).expect("the archive")).into_owned();
@@ -204,8 +204,8 @@ fn the_archive_for_a_bug_report_has_no_key_in_any_encoding() {
     assert_eq!(unpacked("var/log/cluster-os/db.log"), "it is [redacted] today\n".repeat(forms.len()));
     let status: Value = serde_json::from_str(&unpacked("commands/node-agent-status-json.txt")).expect("JSON");
     assert_eq!(status["peers"][0]["key"], cluster[2].node.key.to_string());
-    assert!(unpacked("configuration/node.yaml.json").contains("postgres://k3s:[redacted]@db/k3s"));
-    assert!(unpacked("configuration/units.d/db.toml.json").contains("DB_PASSWORD"));
+    kit::assert_contains(unpacked("configuration/node.yaml.json"), "postgres://k3s:[redacted]@db/k3s");
+    kit::assert_contains(unpacked("configuration/units.d/db.toml.json"), "DB_PASSWORD");
 }
 
 #[test]

@@ -42,7 +42,7 @@ fn an_isolated_node_changes_the_key_only_by_force_and_an_excluded_member_is_list
     cluster.converge(&[1, 2], &[new]);
     cluster.await_status(1, &format!("{newer} is missing"));
     cluster.await_status(1, "a node that did not know it");
-    assert!(cluster[1].cli(&["nodes"]).1.contains(newer));
+    kit::assert_contains(cluster[1].cli(&["nodes"]).1, newer);
 
     cluster.run(1, &["remove", newer]);
     wait_until("no member is missing", CONVERGENCE, || report(&cluster[1])["missing"].is_null());

@@ -80,7 +80,7 @@ fn this_version_and_the_last_release_carry_traffic_while_each_rotates_and_expels
     let mut keys = vec![OLD.1.to_owned()];
     let mut expect_new_key = |members: &[u8], outsiders: &[u8]| {
         let key = cluster.converge(members, outsiders);
-        assert!(!keys.contains(&key));
+        assert!(!keys.contains(&key), "{keys:?}");
         keys.push(key);
     };
     for by in [1, 2] {
@@ -152,7 +152,7 @@ fn nodes_of_every_version_take_part_in_a_rotation_by_any_of_them() {
     for by in 1..=8 {
         cluster.run(by, &["keys", "rotate"]);
         let key = cluster.converge(&[1, 2, 3, 4, 5, 6, 7, 8], &[]);
-        assert!(!keys.contains(&key));
+        assert!(!keys.contains(&key), "{keys:?}");
         keys.push(key);
     }
     assert_eq!(traffic.end().1, 0, "packets were lost");
@@ -270,7 +270,7 @@ fn nodes_that_are_rolled_back_to_0_1_0c_open_their_files() {
         }
 
         assert_eq!(cluster.converge(&[1, 2], &[3]), key);
-        assert!(cluster.run(2, &["guest", "list"]).contains("\nlaptop "));
+        kit::assert_contains(cluster.run(2, &["guest", "list"]), "\nlaptop ");
         cluster.run(2, &["keys", "rotate"]);
     }
 }
@@ -287,7 +287,7 @@ fn nodes_of_0_1_0c_work_with_a_compacted_record() {
 
     [1, 2].into_iter().for_each(|number| install(&mut cluster, number, V0_1_0C));
     assert_eq!(cluster.converge(&[1, 2], &[3]), key);
-    assert!(cluster.run(2, &["guest", "list"]).contains("\nlaptop "));
+    kit::assert_contains(cluster.run(2, &["guest", "list"]), "\nlaptop ");
 
     let mut node = Node::with_key(&invitation(&cluster, 2));
     node.programs = V0_1_0C.and_then(programs);
@@ -353,7 +353,7 @@ fn guests_and_an_expulsion_outlast_key_changes_during_a_rollback() {
     cluster.converge(&[1, 2], &[3]);
     cluster.run(2, &["keys", "rotate"]);
     cluster.converge(&[1, 2], &[3]);
-    assert!(cluster.run(2, &["guest", "list"]).contains("\nlaptop "));
+    kit::assert_contains(cluster.run(2, &["guest", "list"]), "\nlaptop ");
 }
 
 #[test]
@@ -363,7 +363,7 @@ fn a_key_and_a_node_from_before_the_upgrade_stay_out() {
     cluster.run(1, &["keys", "rotate"]);
     let lost = cluster.power_off(2);
     install(&mut cluster, 1, THIS);
-    assert!(cluster.refused(1, &["expel", &lost.interface]).contains("'node-agent keys rotate'"));
+    kit::assert_contains(cluster.refused(1, &["expel", &lost.interface]), "'node-agent keys rotate'");
     cluster.run(1, &["keys", "rotate"]);
     cluster.power_on(2, lost);
 
@@ -387,7 +387,7 @@ fn an_older_node_that_is_off_holds_up_a_rotation_also_on_a_node_that_never_met_i
     cluster.join(new, 1);
     await_connected(&[&cluster[1], &cluster[new]]);
     for number in [1, new] {
-        assert!(cluster.refused(number, &["keys", "rotate"]).contains(&format!("{} is away", older.interface)));
+        kit::assert_contains(cluster.refused(number, &["keys", "rotate"]), &format!("{} is away", older.interface));
     }
 
     older.programs = None;
@@ -436,6 +436,6 @@ fn a_rollback_accepts_the_stored_form_of_a_virtual_ip() {
             node.programs = version.and_then(programs);
             assert_eq!(node.run(&["init"]).status.code(), Some(code), "{version:?}");
         }
-        assert!(read().contains("\n    virtual_ip: \"192.0.2.50\"\n"));
+        kit::assert_contains(read(), "\n    virtual_ip: \"192.0.2.50\"\n");
     }
 }

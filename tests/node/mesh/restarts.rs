@@ -47,7 +47,7 @@ fn a_new_key_outlasts_a_restart_of_the_agent_alone() {
     cluster.power_on(new, node);
     cluster.join(new, 1);
     await_connected(&[&cluster[1], &cluster[new]]);
-    assert!(!cluster.run(new, &["status"]).contains("not applied"));
+    kit::assert_lacks(cluster.run(new, &["status"]), "not applied");
 }
 
 /// Up to 0.3.0, a restarted agent listed a newly configured key as a former one without ever using it, and the next

@@ -292,7 +292,8 @@ fn a_node_joins_has_a_name_and_leaves() {
     let mesh = || json(&one.cli(&["mesh", "--json"]).1);
     wait_until("the tunnel in the picture", SETTLE_TIMEOUT, || mesh()["edges"][0]["state"] == "connected");
     assert_eq!(mesh()["nodes"][1]["ula"], two.node.ula.to_string());
-    assert!(one.cli(&["mesh", "--svg"]).1.starts_with("<svg "));
+    let picture = one.cli(&["mesh", "--svg"]).1;
+    assert!(picture.starts_with("<svg "), "{picture}");
     let status = one.cli(&["status"]).1;
     assert!(status.contains(&format!("ipv6       {}\n", one.node.ula)), "{status}");
     assert!(status.contains(", MTU 1420\n"), "{status}");

@@ -36,7 +36,7 @@ fn machines_get_a_second_key_and_lose_the_first() {
         (node, Gossip::Ours)
     };
     let mut cluster = Cluster::of([machine(&["a"]), machine(&["a"]), machine(&["a"]), (container, Gossip::Ours)]);
-    assert!(cluster.refused(4, &["config", "edit", "--all"]).contains("type the command on a machine"));
+    kit::assert_contains(cluster.refused(4, &["config", "edit", "--all"]), "type the command on a machine");
     let absent = cluster.power_off(3);
 
     // An edit that cannot be signed, since there is no SSH agent, is kept in a file.
@@ -91,7 +91,7 @@ fn machines_get_a_second_key_and_lose_the_first() {
     await_in_nodes(&cluster, &format!("lacks still works on {}\n", cluster.name(1)));
     await_in_nodes(&cluster, &format!("may still work on {}: no answer in time", absent.interface));
     activate_until_keys(&cluster, &[1, 2], "b");
-    assert!(cluster[2].cli(&["config", "apply", "--all", &removal]).2.contains("an earlier state of the cluster"));
+    kit::assert_contains(cluster[2].cli(&["config", "apply", "--all", &removal]).2, "an earlier state of the cluster");
 
     // A machine that was off catches up.
     boot(&absent.root, &laptop.login(&["a"]));

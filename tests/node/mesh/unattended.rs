@@ -70,7 +70,7 @@ fn a_good_release_is_kept_and_a_broken_one_is_rolled_back_and_reported() {
     };
     install("2", "echo two >etc/release");
     site.receiver.await_post("the upgrade to 2 is done");
-    assert!(ssh("initctl logs upgrade").contains("2 is marked good"));
+    kit::assert_contains(ssh("initctl logs upgrade"), "2 is marked good");
 
     install("3", BROKEN);
     site.receiver.await_post("n1: rolled back from 3 to 2");

@@ -168,7 +168,7 @@ fn a_node_follows_the_address_of_its_dns_name() {
         await_member_at(&one, "192.0.2.3");
         fs::write(&hosts, "192.0.2.4 home.test\n").expect("a file");
         await_member_at(&one, "192.0.2.4");
-        assert!(two.cli(&["invite", "--env"]).1.contains("NODE_JOIN=home.test:7946,"));
+        kit::assert_contains(two.cli(&["invite", "--env"]).1, "NODE_JOIN=home.test:7946,");
 
         // While the name does not resolve, a start uses its last address.
         fs::write(&hosts, "").expect("a file");

@@ -176,6 +176,6 @@ fn expressions_of_unauthenticated_clients_are_not_compiled() {
         assert!(session.next(Time::ZERO).is_none());
     });
 
-    assert!(String::from_utf8_lossy(&take_output(&mut session)).contains("Authentication required"));
+    kit::assert_contains(String::from_utf8_lossy(&take_output(&mut session)), "Authentication required");
     assert!(peak_bytes < 64 * 1024, "{peak_bytes} bytes");
 }

@@ -25,7 +25,7 @@ fn number(name: &str, usual: u64) -> u64 {
 #[track_caller]
 fn read_all(bytes: &[u8], layers: &Layers<'_>) {
     if let Ok(packet) = packet::decode(bytes, layers) {
-        assert!(packet.messages.len() + packet.broken <= 255);
+        assert!(packet.messages.len() + packet.broken <= 255, "{} and {} broken", packet.messages.len(), packet.broken);
         packet.messages.iter().for_each(read_message);
     }
     // The stream arrives in one, two or three pieces.

@@ -79,7 +79,7 @@ impl Node {
                 None => return,
                 Some(Action::Send(_, message)) => {
                     for datagram in message.datagrams(&self.keyring, OWN, PEER) {
-                        assert!(datagram.len() <= MAX_DATAGRAM_BYTES);
+                        assert!(datagram.len() <= MAX_DATAGRAM_BYTES, "{} bytes", datagram.len());
                         assert!(Message::parse(&self.keyring, OWN, PEER, &datagram).is_some());
                     }
                 }

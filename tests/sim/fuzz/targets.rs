@@ -138,7 +138,7 @@ pub fn events(bytes: &[u8]) {
 /// Parses a message on a unit's notify socket.
 pub fn notices(bytes: &[u8]) {
     let notices = notify::parse(bytes);
-    assert!(notices.len() <= 64);
+    assert!(notices.len() <= 64, "{} notices", notices.len());
     for notice in notices {
         if let Notice::Status(text) = notice {
             assert!(text.len() <= 256, "{text:?}");
@@ -155,7 +155,7 @@ pub fn requests(bytes: &[u8]) {
     let units = rest.get(2).map_or(8, |units| usize::from(*units));
     match request::read(Some(number), generation, units) {
         Ok(request) => {
-            assert!(request.unit.index() < units);
+            assert!(request.unit.index() < units, "unit {} of {units}", request.unit.index());
             assert_eq!(request::number(request, generation), number);
         }
         Err(refusal) => assert!(!refusal.to_string().is_empty()),
@@ -197,7 +197,7 @@ pub fn values(bytes: &[u8]) {
     let _ = matches_pattern(pattern, name);
 
     if let Some(span) = duration::parse(&text) {
-        assert!(span <= Duration::from_secs(365 * 24 * 3600));
+        assert!(span <= Duration::from_secs(365 * 24 * 3600), "{span:?}");
         assert!(!duration::short(span).is_empty());
     }
 
@@ -228,10 +228,10 @@ pub fn values(bytes: &[u8]) {
         previous = at;
         found += 1;
     }
-    assert!(found <= lines);
+    assert!(found <= lines, "{found} of {lines}");
 
     if let Ok(text) = text::decode(bytes) {
-        assert!(text.len() <= 2 * bytes.len());
+        assert!(text.len() <= 2 * bytes.len(), "{} of {} bytes", text.len(), bytes.len());
     }
     let name = bytes.split(|byte| *byte == b':').next().unwrap_or_default();
     let _ = (account::user(bytes, name), account::group(bytes, name));
@@ -251,7 +251,7 @@ pub fn lines(bytes: &[u8]) {
     let mut shown = Vec::new();
     let mut keep = |item: Item<'_>| {
         let Item::Line(line) = item else { panic!("the start of a process without its marker") };
-        assert!(line.text.len() <= MAX_LINE_BYTES);
+        assert!(line.text.len() <= MAX_LINE_BYTES, "{} bytes", line.text.len());
         whole.extend_from_slice(line.text);
         if !line.goes_on {
             whole.push(b'\n');

@@ -40,7 +40,7 @@ pub fn packets(bytes: &[u8]) {
     // No input can be valid for a key that the fuzzer does not know.
     assert!(packet::decode(bytes, &keyed).is_err(), "a packet is accepted without its key");
     let Ok(packet) = packet::decode(bytes, &layers) else { return };
-    assert!(packet.messages.len() + packet.broken <= 255);
+    assert!(packet.messages.len() + packet.broken <= 255, "{} and {} broken", packet.messages.len(), packet.broken);
     for message in &packet.messages {
         assert_eq!(Message::decode(&message.encode()).as_ref(), Ok(message));
         if let Message::User(bytes) = message {
@@ -108,6 +108,7 @@ fn decode_whole_and_in_pieces<T: PartialEq + std::fmt::Debug>(
     // If the input has two errors, such as an excessive length and a missing end, each decoder may report a different
     // one.
     let is_error = |fed: &Fed<T>| matches!(fed, Err(Refusal::Malformed(_)));
-    assert!(in_pieces == at_once || (is_error(&in_pieces) && is_error(&at_once)), "{in_pieces:?}, {at_once:?}");
+    let both_fail = is_error(&in_pieces) && is_error(&at_once);
+    assert!(in_pieces == at_once || both_fail, "{in_pieces:?}, {at_once:?}");
     at_once
 }

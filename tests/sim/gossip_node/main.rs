@@ -457,6 +457,10 @@ fn pipelined_requests_are_answered_in_order() {
 
     let received = world.client_received(0, client);
     assert_eq!(received.windows(4).filter(|window| window == b"\xa3Num").count(), 20_000);
-    assert!(received.windows(12).any(|window| window == b"health_score"));
-    assert!(received.windows(name(0).bytes().len()).any(|window| window == name(0).bytes()));
+    assert!(received.windows(12).any(|window| window == b"health_score"), "{}", received.escape_ascii());
+    assert!(
+        received.windows(name(0).bytes().len()).any(|window| window == name(0).bytes()),
+        "{}",
+        received.escape_ascii()
+    );
 }

@@ -105,8 +105,12 @@ pub fn kill(seed: u64, nodes: usize, host: bool) -> [Duration; 2] {
     );
     let first = world.log.first().expect("a member hears of it").at;
     // memberlist's lower bound: a probe must fail, and then the suspicion must time out.
-    assert!(first.since(killed) >= world.profile.suspicion_min(nodes));
-    assert!(world.now.since(killed) <= 6 * world.profile.probe_interval + world.profile.suspicion_max(nodes));
+    assert!(first.since(killed) >= world.profile.suspicion_min(nodes), "{:?}", first.since(killed));
+    assert!(
+        world.now.since(killed) <= 6 * world.profile.probe_interval + world.profile.suspicion_max(nodes),
+        "{:?}",
+        world.now.since(killed)
+    );
     [first.since(killed), world.now.since(killed)]
 }
 
@@ -202,7 +206,7 @@ pub fn reboot(seed: u64, nodes: usize) -> Duration {
 
     world.log.clear();
     world.pass(2 * MINUTE);
-    assert!(world.log.is_empty());
+    assert_eq!(world.log.len(), 0);
     assert!(world.is_consistent());
     took
 }

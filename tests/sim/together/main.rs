@@ -48,7 +48,7 @@ fn a_cluster_converges_and_each_change_touches_only_the_necessary_peers() {
 
     let cost = cluster.change("it joins", |cluster| cluster.start_one(nodes));
     // The old nodes add the new one as a peer, and the new one adds them.
-    assert!(cost.operations >= 2 * nodes);
+    assert!(cost.operations >= 2 * nodes, "{} operations", cost.operations);
     figures.add("one more joins", cost);
 
     // Waits until all tunnels have a session.

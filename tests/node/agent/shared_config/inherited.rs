@@ -115,7 +115,7 @@ fn an_edited_value_overrides_until_it_is_deleted() {
 
     assert_eq!([source(&image()), source(&following)], ["cluster.yaml"; 2]);
     let note = |own: &[u8]| origins::replaced(own, &Layer::new(&file("A", WEB)));
-    assert!(note(&image()).is_some_and(|it| it.contains("replaces firewall.allow of")));
+    assert!(note(&image()).is_some_and(|it| it.contains("replaces firewall.allow of")), "{:?}", note(&image()));
     assert!(note(&following).is_none());
 
     for (start, ports) in [(image(), json!([22, 80])), (following.clone(), json!([22])), (following, json!([22, 25]))] {

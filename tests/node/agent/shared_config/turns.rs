@@ -235,10 +235,10 @@ fn a_failed_password_stays_stopped_and_the_commands_say_so() {
     machine.failing.clear();
     machine.run(60);
     assert_eq!(machine.warning(&file("A", "")), "");
-    assert!(machine.warning(&file("AB", PASSWORD)).contains("it stays stopped"));
+    kit::assert_contains(machine.warning(&file("AB", PASSWORD)), "it stays stopped");
 
     machine.publish(&file("AB", PASSWORD));
-    assert!(outlook(&machine.history).contains("stays stopped: version 1 (login.password_hash) has failed on a"));
+    kit::assert_contains(outlook(&machine.history), "stays stopped: version 1 (login.password_hash) has failed on a");
     assert!(!machine.begins_trial_within(600));
     assert!(!has(&machine.state, "password_hash"));
 }
@@ -256,7 +256,10 @@ fn an_edit_gets_a_warning_until_every_machine_has_passed_its_trial() {
 
     machine.answer = Some(machine.follower.report().clone());
     machine.run(400);
-    assert!(machine.warning(&file("AB", FIREWALL)).contains("no result from b yet; if it fails, only the SSH keys"));
+    kit::assert_contains(
+        machine.warning(&file("AB", FIREWALL)),
+        "no result from b yet; if it fails, only the SSH keys",
+    );
 
     machine.answer = Some(machine.follower.report().clone());
     machine.run(60);

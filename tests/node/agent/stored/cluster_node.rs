@@ -132,7 +132,7 @@ fn the_file_of_a_guest_still_fits_its_gateway() {
     for release in Release::since("0.1.0c") {
         let identity = node::Node::load(&node::Paths::new(release.copy("guest").0.clone())).expect("a node").identity;
         let file = release.text("laptop.conf");
-        assert!(file.contains(&format!("# node1\nPublicKey = {}\n", identity.wireguard_key())));
+        assert!(file.contains(&format!("# node1\nPublicKey = {}\n", identity.wireguard_key())), "{file}");
 
         let setup = Setup {
             identity,
@@ -146,7 +146,7 @@ fn the_file_of_a_guest_still_fits_its_gateway() {
         let gateway = Membership::new(Now::from_millis(0, 1_900_000_000_000), setup);
         let [guest] = gateway.guests()[..] else { panic!("{release:?} has not one guest") };
         assert_eq!(guest.name, "laptop");
-        assert!(file.contains(&format!("\nAddress = {}/32\n", guest.address)));
+        assert!(file.contains(&format!("\nAddress = {}/32\n", guest.address)), "{file}");
     }
 }
 
@@ -166,7 +166,10 @@ fn an_invitation_gives_a_new_node_the_key_and_the_seeds() {
             assert_eq!(node.text(KEYRING), release.text(KEYRING));
             let config = NodeYaml::parse(node.text(YAML).as_bytes()).config;
             assert_eq!(config.discovery.bootstrap_peers[..2], ["198.51.100.6:7946", "198.51.100.10:7946"]);
-            assert!(lines.contains(&format!("\nNODE_JOIN={}\n", config.discovery.bootstrap_peers.join(","))));
+            assert!(
+                lines.contains(&format!("\nNODE_JOIN={}\n", config.discovery.bootstrap_peers.join(","))),
+                "{lines}"
+            );
         }
     }
 }

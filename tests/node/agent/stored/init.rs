@@ -23,7 +23,7 @@ fn the_shipped_table_has_all_its_units() {
         let file = "etc/cluster-os/units.toml";
         let text = release.text(file);
         let names: Vec<_> = text.lines().filter_map(|line| line.strip_prefix("[unit.")?.strip_suffix(']')).collect();
-        assert!(names.contains(&"node-agent"));
+        assert!(names.contains(&"node-agent"), "{names:?}");
         assert_eq!(Vec::from_iter(table(&release, file).units.iter().map(|unit| unit.name.as_str())), names);
     }
 }
@@ -50,7 +50,7 @@ fn the_index_of_the_logs_has_its_owner_and_the_starts() {
 
         let (_, _, starts) = start_index::units(index.as_bytes()).find(|(_, name, _)| *name == "web").expect("a line");
         let [start] = &starts[..] else { panic!("{release:?}: {starts:?}") };
-        assert!(index.contains(&format!("\nweb {}:{}:", start.booted, start.millis)));
+        assert!(index.contains(&format!("\nweb {}:{}:", start.booted, start.millis)), "{index}");
     }
 }
 

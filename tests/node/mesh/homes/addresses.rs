@@ -90,7 +90,7 @@ fn a_server_replies_from_its_floating_address() {
     await_path(&inner, &server, None);
     assert_eq!(entry(&inner, &server)["endpoint"], format!("{SERVER}:51820"));
     await_gossip(&public, &format!("ip saddr {SERVER}"));
-    assert!(nft(&server.node.namespace, "list table ip wrong").contains("packets 0 "));
+    kit::assert_contains(nft(&server.node.namespace, "list table ip wrong"), "packets 0 ");
 }
 
 #[test]

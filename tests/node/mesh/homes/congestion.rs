@@ -79,7 +79,7 @@ fn two_homes_on_slow_uplinks_calm_down() {
     let mut is_calm = true;
     eprintln!("{} nodes; at rest the homes send {at_rest} bytes a second; rates: {periods:?}", nodes.len());
     // At rest the homes may use a quarter of their two uplinks. Otherwise a storm of traffic could pass for rest.
-    assert!(at_rest < 2 * u64::from(UPLINK.bytes_per_second) / 4);
+    assert!(at_rest < 2 * u64::from(UPLINK.bytes_per_second) / 4, "{at_rest}");
 
     for (name, disturb, count) in [
         ("an outage", cut_line as fn(&TwoHomes), PERIODS_AFTER_OUTAGE),

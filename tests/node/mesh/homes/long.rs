@@ -109,7 +109,7 @@ fn a_crashed_relay_loses_at_most_a_second_of_packets() {
             await_path(one, other, Some(&next));
         });
         eprintln!("packets were lost for {lost:?}");
-        assert!(lost <= Duration::from_secs(1));
+        assert!(lost <= Duration::from_secs(1), "{lost:?}");
         relay = next;
     }
 }

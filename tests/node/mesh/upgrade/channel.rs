@@ -136,7 +136,7 @@ fn a_channel_upgrades_all_machines_but_only_with_a_signed_release_whose_pods_run
     assert!(machines.iter().all(|machine| ledger(machine)["barred"] == json!(["2"])));
     assert_eq!(boots(), before.map(|count| count + 1));
     for machine in &machines {
-        assert!(!(machine.console() + &machine.status()).contains("secret"));
+        kit::assert_lacks(machine.console() + &machine.status(), "secret");
         assert!(!machine.path("var/lib/rancher/k3s/agent/pod-manifests/clusteros-probe.json").exists());
     }
 }

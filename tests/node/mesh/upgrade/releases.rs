@@ -86,7 +86,8 @@ fn a_barred_release_stays_in_the_status_with_a_command_that_installs_it() {
     let first = &machines[0];
     await_connected(&machines);
     site.release("a", "2", ":");
-    assert!(succeeded("the release", read_channel(first)).ends_with("UTC, for n1, n2\n"));
+    let report = succeeded("the release", read_channel(first));
+    assert!(report.ends_with("UTC, for n1, n2\n"), "{report}");
 
     first.run("cat /shared/new.upgrade /shared/new.upgrade.sig >/tmp/signed && node-agent upgrade /tmp/signed");
     first.run("node-agent rollback");

@@ -72,7 +72,7 @@ fn an_outage_during_the_soak_bars_no_release_and_the_owner_need_not_wait_for_the
     let post = site.receiver.await_post("rolled back from 2 to 1 during its soak");
     assert!(post.contains("tries once more after a day"), "{post}");
     machine.await_settled_on("1");
-    assert!(!machine.run("cat /var/lib/cluster-os/upgrade-ledger.json").contains(r#""barred":["2"]"#));
+    kit::assert_lacks(machine.run("cat /var/lib/cluster-os/upgrade-ledger.json"), r#""barred":["2"]"#);
 
     let _command = machine.spawn("exec node-agent upgrade --channel --now");
     machine.await_settled_on("2");

@@ -142,7 +142,8 @@ fn the_move_to_a_direct_path_loses_less_than_a_second() {
 
     sites.run(20_000);
     sites.network.blocked.clear();
-    assert!(sites.lost_ms(one, other, 60_000) <= 200);
+    let lost_ms = sites.lost_ms(one, other, 60_000);
+    assert!(lost_ms <= 200, "{lost_ms}");
     assert_eq!(sites.next_hop(one, other), Some(other));
 
     let messages = sites.messages;

@@ -64,7 +64,7 @@ fn a_change_survives_a_crash_before_and_after_every_write() {
         // Every node writes the statements, gossip's keyring and the settled key, and for an expulsion also its list of
         // expelled nodes. Each write has two crash points.
         let writes = if expels { 4 } else { 3 };
-        assert!(crash_points >= 2 * writes);
+        assert!(crash_points >= 2 * writes, "{crash_points} for {writes} writes");
     }
 }
 

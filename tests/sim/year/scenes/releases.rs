@@ -300,7 +300,7 @@ fn servers_without_a_spare_wait_for_30_days_each_time() {
     world.cut_power(&[2]);
     world.release(Quality::Good);
     assert_eq!(world.versions(), [0, 0, 0, 1]);
-    assert!(world.notices(&Kind::Upgrade).contains(&"blocked"));
+    assert!(world.notices(&Kind::Upgrade).contains(&"blocked"), "{:?}", world.notices(&Kind::Upgrade));
 
     world.pass(31 * DAY);
     assert_eq!(world.versions(), [1, 1, 0, 1]);

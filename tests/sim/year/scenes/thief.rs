@@ -93,7 +93,7 @@ fn no_machine_takes_a_stolen_or_an_older_version_and_all_end_with_the_last() {
         world.end_outages();
         world.pass(2 * HOUR);
         assert_eq!(world.serials(), [chains.len(); THIEF]);
-        assert!(world.followers().starts_with(&[0, 1, 2, 3]));
+        assert!(world.followers().starts_with(&[0, 1, 2, 3]), "{:?}", world.followers());
         fetches += world.machines[THIEF].script.forged_fetches;
     }
     assert!(fetches >= 50, "only {fetches} of the thief's chains were judged");

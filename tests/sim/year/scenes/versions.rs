@@ -64,7 +64,7 @@ impl World {
 fn absent_and_new_machines_get_the_newest_version_and_then_rest() {
     let mut world = cluster(3);
     world.cut_power(&[2]);
-    assert!(world.apply(0, b'A', &login(b"B")).unwrap_err().contains("add the new key first"));
+    kit::assert_contains(world.apply(0, b'A', &login(b"B")).unwrap_err(), "add the new key first");
 
     world.apply(0, b'A', &login(b"AC")).expect("a trial");
     world.pass(MINUTE);
@@ -96,7 +96,7 @@ fn concurrent_versions_are_reported_until_the_next_one() {
     assert!(world.machines.iter().all(|machine| machine.system().config_view.conflict().is_some()));
     assert_eq!(world.logins(), ["BC", "BC", "ABC", "ABC"]);
 
-    assert!(world.apply(3, b'C', &login(b"ABC")).unwrap_err().contains("has removed"));
+    kit::assert_contains(world.apply(3, b'C', &login(b"ABC")).unwrap_err(), "has removed");
     world.publish(3, b'C', b"BC", "# both");
     assert_eq!(world.logins(), ["BC"; 4]);
     assert!(world.agrees());
@@ -190,7 +190,7 @@ fn an_invited_machine_takes_no_version_older_than_its_invitation() {
         world.reinstall(2, if is_invited { invited } else { node_yaml(b"A") });
         assert_eq!(world.logins()[2], meanwhile);
         if is_invited {
-            assert!(world.apply(2, b'A', &login(b"A")).unwrap_err().contains("of its invitation"));
+            kit::assert_contains(world.apply(2, b'A', &login(b"A")).unwrap_err(), "of its invitation");
         }
 
         world.heal();

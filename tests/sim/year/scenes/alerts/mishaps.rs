@@ -13,7 +13,7 @@ fn an_unknown_kind_of_finding_keeps_its_name_and_a_failing_disk_is_posted_at_onc
     assert_eq!(house.take_news(), [(News::Fault, Kind::Smart, 1)]);
     house.play(5 * MINUTE);
     assert_eq!(house.take_news(), [(News::Fault, Kind::Other("fan".to_owned()), 1)]);
-    assert!(serde_json::to_string(&house.machines[2].disk.journal).unwrap().contains(r#""kind":"fan""#));
+    kit::assert_contains(serde_json::to_string(&house.machines[2].disk.journal).unwrap(), r#""kind":"fan""#);
 }
 
 #[test]
