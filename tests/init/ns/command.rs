@@ -24,6 +24,7 @@ fn status_of(name: &str, arguments: &[&str]) -> i32 {
 #[test]
 fn pid_1_exits_with_the_status_of_the_command() {
     need!(kit::no_namespaces());
+
     for (arguments, status) in [
         (&["--", "true"][..], 0),
         (&["sh", "-c", "exit 7"], 7),
@@ -189,6 +190,7 @@ fn every_signal_is_forwarded_to_the_command() {
     let script = "for s in HUP INT QUIT USR1 USR2 TERM PWR 37; do trap \"echo $s >> @/got\" $s; done; echo ready > @/got; while :; do sleep 0.05; done";
     let node = Plan::new("forward").arguments(&["bash", "-c", script]).start();
     node.wait_for("got", "ready");
+
     for (signal, name) in [
         (libc::SIGHUP, "HUP"),
         (libc::SIGINT, "INT"),

@@ -114,6 +114,7 @@ fn under_the_name_of_another_init_signals_go_where_that_one_sends_them() {
 fn signals_are_rewritten_and_dropped() {
     need!(kit::no_namespaces());
     let node = start_parent_and_child("{}", &["-r", "HUP:0", "-rUSR1:SIGRTMIN+3", "--rewrite", "15:2"]);
+
     for (signal, expected) in [
         (libc::SIGHUP, None),
         (libc::SIGUSR1, Some("parent 37")),
@@ -125,6 +126,7 @@ fn signals_are_rewritten_and_dropped() {
             node.wait_for("got", expected);
         }
     }
+
     let got = node.read("got");
     assert!(!got.contains("HUP"), "{got}");
     assert!(!got.contains("USR1"), "{got}");

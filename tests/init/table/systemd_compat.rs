@@ -60,6 +60,7 @@ fn node(name: &str) -> TempRoot {
 #[test]
 fn systemctl_answers_in_systemds_words() {
     let node = node("systemctl");
+
     assert_transcript(
         "systemctl",
         node.root(),
@@ -118,6 +119,7 @@ fn properties() {
 #[test]
 fn unsupported_commands_and_invalid_arguments_are_explained() {
     let node = node("missing");
+
     assert_transcript(
         "missing",
         node.root(),
@@ -156,6 +158,7 @@ fn unsupported_commands_and_invalid_arguments_are_explained() {
 #[test]
 fn journalctl_shows_what_units_wrote() {
     let node = node("journalctl");
+
     assert_transcript(
         "journalctl",
         node.root(),
