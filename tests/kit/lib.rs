@@ -488,7 +488,7 @@ impl Drop for Node {
 /// Sends `signal` to `pid`.
 #[track_caller]
 pub fn kill(pid: i32, signal: i32) {
-    assert!(pid > 1, "no pid to signal");
+    assert!(pid > 1, "no pid to signal: {pid}");
     let sent = sys::signal::send(pid, signal);
     assert!(sent.is_ok(), "signal {signal} to {pid}: {sent:?}");
 }

@@ -20,7 +20,7 @@ impl Value {
     pub fn of(bytes: &[u8]) -> Value {
         let mut rest = bytes;
         let value = read(&mut rest).expect("a whole object");
-        assert!(rest.is_empty(), "more than one object");
+        assert!(rest.is_empty(), "more than one object: {rest:?} is left");
         value
     }
 

@@ -42,7 +42,7 @@ fn notify_from_cgroup_accepts_all_processes_of_a_unit() {
     );
     kit::assert_contains(node.read("out"), "is not its main process; ignoring further ones until it is (notify-from");
     let main = node.unit_pid("open").expect("its pid");
-    assert!(kit::children(node.pid).contains(&main), "it is up as its main process");
+    assert!(kit::children(node.pid).contains(&main), "{main} is not among the children {:?}", kit::children(node.pid));
 
     node.signal(libc::SIGTERM);
     assert_eq!(node.end(), 0);

@@ -225,7 +225,7 @@ fn three_to_seven_servers_create_one_cluster_under_random_faults() {
         }
 
         eprintln!("{count} servers, {expect} expected: {began} of 200 lives began a cluster before all were there");
-        assert!(began > 20, "too few runs create a cluster before the faults end");
+        assert!(began > 20, "only {began} runs create a cluster before the faults end");
     }
 }
 

@@ -175,7 +175,7 @@ fn an_invalid_saved_time_is_a_warning_and_a_container_never_sets_the_clock() {
         let before = now();
         let (agent, _) = node.up_with(&[("container", "test")]);
 
-        assert!(now() - before < 3600, "the clock was set");
+        assert!(now() - before < 3600, "the clock was set from {before} to {}", now());
         assert!(node.run(&["wg0", "--down"]).status.success());
         let log = agent.log();
         let path = clock_file(&node).display().to_string();

@@ -150,6 +150,6 @@ fn no_server_restarts_while_one_of_three_is_off() {
         eventually("the next server", || started_with(&site, "native").len() >= count);
         let applied = machines.iter().filter(|machine| machine.log("node-agent").contains("is applied")).count();
         // Only the server that has restarted last may still be on trial.
-        assert!(applied + 1 >= count, "a server has restarted during the trial of another");
+        assert!(applied + 1 >= count, "a server has restarted during the trial of another: {applied} of {count}");
     }
 }

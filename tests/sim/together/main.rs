@@ -44,7 +44,11 @@ fn a_cluster_converges_and_each_change_touches_only_the_necessary_peers() {
     // All nodes start within a second.
     let cost = cluster.start_all(nodes);
     figures.add("all join within a second", cost);
-    assert!(cost.dropped <= cluster.moved() * nodes, "only peers at another address were made anew");
+    assert!(
+        cost.dropped <= cluster.moved() * nodes,
+        "{} peers were made anew, not only those that moved",
+        cost.dropped
+    );
 
     let cost = cluster.change("it joins", |cluster| cluster.start_one(nodes));
     // The old nodes add the new one as a peer, and the new one adds them.

@@ -175,7 +175,7 @@ fn the_cost_at_rest() {
 
     assert!(nodes_where(&|it| history(&paths(it)).in_force().is_none()).is_empty(), "cluster.yaml is not in force");
     assert_eq!(keepers.len(), 2, "{}", with_features[1].log());
-    assert!(heartbeats() > usize::from(minutes / 6), "the heartbeat has stopped");
+    assert!(heartbeats() > usize::from(minutes / 6), "the heartbeat has stopped after {}", heartbeats());
     assert_eq!(receiver.requests().len(), heartbeats(), "the cluster was not at rest: {:?}", receiver.requests());
     assert!(ratios.iter().all(|ratio| *ratio <= MAX_RATIO), "{ratios:.3?}");
 }

@@ -149,7 +149,7 @@ fn the_move_to_a_direct_path_loses_less_than_a_second() {
     let messages = sites.messages;
     sites.run(60_000);
     // 3 pairs, 2 messages, 6 times a minute.
-    assert!(sites.messages - messages <= 3 * 2 * 6, "a plain tunnel is not watched");
+    assert!(sites.messages - messages <= 3 * 2 * 6, "{} messages watch a plain tunnel", sites.messages - messages);
 }
 
 #[test]

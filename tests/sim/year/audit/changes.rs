@@ -324,7 +324,7 @@ impl World {
 
         let is_known = victims.any(|(at, trial)| !trial.is_interrupted && network.reaching[*at] != 0);
         let delay = changes.stop_post.age(is_known && !changes.is_stop_told && self.outages.is_empty(), self.now);
-        assert!(delay <= MAX_FAILING_SECS, "the failure of an edit is not reported");
+        assert!(delay <= MAX_FAILING_SECS, "the failure of an edit is not reported for {delay} s");
     }
 
     /// Records a line of a post that says that cluster.yaml is stopped, as seen by `at`. Returns whether it is true.

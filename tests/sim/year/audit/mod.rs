@@ -126,7 +126,7 @@ impl World {
 
         self.audit.parted.record(network.sides[0] != network.all, now);
         let silence_secs = self.audit.heartbeat.age(network.senders != 0, now);
-        assert!(silence_secs <= MAX_SILENCE_SECS, "the heartbeat has stopped");
+        assert!(silence_secs <= MAX_SILENCE_SECS, "the heartbeat has stopped for {silence_secs} s");
 
         for at in self.all() {
             self.audit.without_api[at].record(!includes(network.reaching_api, at), now);
@@ -140,7 +140,7 @@ impl World {
     /// Checks that a heartbeat is in time, and restarts the clock for the next one.
     pub fn audit_heartbeat(&mut self) {
         let silence_secs = self.audit.heartbeat.age(!self.audit.skips_alerts, self.now);
-        assert!(silence_secs <= MAX_SILENCE_SECS, "the heartbeat is late");
+        assert!(silence_secs <= MAX_SILENCE_SECS, "the heartbeat comes after {silence_secs} s");
         self.audit.heartbeat = Debt::default();
         self.audit.heartbeat.age(true, self.now);
     }
