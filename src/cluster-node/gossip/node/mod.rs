@@ -389,7 +389,7 @@ impl Node {
                 Message::Ping(ping) if ping.node.is_empty() && !self.should_ack_discovery_ping(from, rng) => {}
                 message => {
                     if let Message::Ping(ping) = &message {
-                        self.note_unknown_sender(now, ping);
+                        self.record_unknown_sender(now, ping);
                     }
                     self.swim.handle(now, swim_event::Message { from, message }, rng, &mut self.serf);
                 }

@@ -22,7 +22,7 @@ pub struct UnknownNode {
 
 impl Node {
     /// Stores the sender of a ping if it is not a known member, and if no other unknown node is stored.
-    pub(super) fn note_unknown_sender(&mut self, now: Time, ping: &Ping) {
+    pub(super) fn record_unknown_sender(&mut self, now: Time, ping: &Ping) {
         if self.unknown_node.is_some() || ping.node != self.name {
             return;
         }

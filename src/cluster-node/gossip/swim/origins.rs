@@ -27,7 +27,7 @@ pub(super) type Origins = BTreeMap<Name, SocketAddr>;
 
 impl Swim {
     /// Records that a ping with this `source` has come from the address `from`.
-    pub(super) fn note_origin(&mut self, cx: &mut Context, from: SocketAddr, source: Option<&PingSource>) {
+    pub(super) fn record_origin(&mut self, cx: &mut Context, from: SocketAddr, source: Option<&PingSource>) {
         let Some(source) = source else { return };
         if !self.detours.0.contains_key(&source.node) {
             return;

@@ -1,6 +1,6 @@
 //! Validates a new node.yaml or a stored binary in advance, by the rules that a start of k3s applies.
 
-use super::listed;
+use super::release_list;
 use super::store::Store;
 use crate::installation::{enabled_role, extra, program};
 use crate::{subprocess, transition};
@@ -94,7 +94,7 @@ fn pinned_version(paths: &Paths, active: &NodeYaml, new: &NodeYaml) -> base::Res
         return Ok(None);
     }
 
-    let releases = listed::applicable(paths, new).ok_or_else(|| {
+    let releases = release_list::applicable(paths, new).ok_or_else(|| {
         format!("k3s_version needs an image with a list of k3s, and without a k3s of its own; use {KEY} instead")
     })?;
     let release = releases.of_minor(minor).map_err(|lack| lack.to_string())?;

@@ -5,7 +5,7 @@
 #![cfg_attr(not(test), deny(clippy::disallowed_macros, clippy::exit, clippy::expect_used, clippy::unwrap_used))]
 
 pub(crate) mod judgement;
-mod listed;
+mod release_list;
 mod sharing;
 mod store;
 
@@ -29,9 +29,6 @@ use config::k3s_binary::{Binary, Checksum, K3sBinary, KEY, Source};
 use config::{Config, NodeYaml, Platform};
 use findings::Kind;
 use judgement::judge_binary;
-use listed::Chooser;
-pub(crate) use listed::has_list;
-pub use listed::{AskMembers, version_findings, version_report};
 use network::probe::peer_clocks;
 use network::report::Document;
 use node::files::json::JsonFile;
@@ -42,6 +39,9 @@ use node::state::config_file;
 use node::state::stored::K3S_TRIAL;
 use node::supervisor::ActiveState;
 use node::{Failure, Paths, supervisor};
+use release_list::Chooser;
+pub(crate) use release_list::has_list;
+pub use release_list::{AskMembers, version_findings, version_report};
 use store::Store;
 use upkeep::k3s_binary::supply::{Demand, Supply};
 use upkeep::k3s_binary::{self, ARCHITECTURE, Action, Facts, Fault, Keeper, Origin, Service, Switch};
@@ -234,7 +234,7 @@ fn prepare_container(paths: &Paths, file: &NodeYaml) -> Result<bool, Failure> {
             restart().map_err(|cause| Failure::internal(format!("unable to start the stored k3s: {cause}")))?;
         }
     }
-    Ok(!listed::has_own_k3s(paths))
+    Ok(!release_list::has_own_k3s(paths))
 }
 
 /// The machine, as the state machine sees and changes it.
@@ -390,7 +390,7 @@ impl Host<'_> {
             }
             Action::StoreTrial => {
                 K3S_TRIAL.write(self.paths, &keeper.trial().cloned()).map_err(unwritable)?;
-                listed::record_failure(self.paths).map_err(unwritable)
+                release_list::record_failure(self.paths).map_err(unwritable)
             }
             Action::GoBack(previous) => {
                 self.judge(previous)?;

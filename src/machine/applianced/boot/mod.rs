@@ -1,9 +1,9 @@
 //! `/init`: the first process of a machine. The kernel panics if it exits, so it does little itself. A child prepares
-//! the machine (`prepare`), and this process watches it (`guard`), and then becomes `clusteros-init`.
+//! the machine (`prepare`), and this process watches it (`stall_detector`), and then becomes `clusteros-init`.
 
 mod gpu;
-mod guard;
 mod prepare;
+mod stall_detector;
 mod watchdog;
 
 use std::os::unix::process::CommandExt;
@@ -43,7 +43,7 @@ pub fn init(paths: &Paths) -> Result<(), Failure> {
         let path = paths.appliance_json();
         warn!("unable to write {}: {}; the status may miss a failed boot", path.display(), reason(&error));
     }
-    guard::start();
+    stall_detector::start();
 
     let console_level = watchdog::ConsoleLevel::read();
     if !run_child(&["boot"]) && !run_child(&["boot", "--after-crash"]) {

@@ -9,13 +9,13 @@ use std::time::{Duration, Instant};
 use log::warn;
 use zeroize::Zeroizing;
 
-use super::{state, way_back};
+use super::way_back;
 use crate::new_stick;
 use base::logging::reason;
 use config::NodeYaml;
 use node::Paths;
 use node::files::{self, FileStamp, Location, stamp};
-use node::machine::appliance_status;
+use node::machine::{appliance_status, config_state};
 use node::state::time_zone;
 use node::supervisor::{self, Request};
 use units::control::UnitStatus;
@@ -49,7 +49,7 @@ pub fn write_files(paths: &Paths, content: &[u8], file: &NodeYaml) -> io::Result
 /// The path of the record of the keys that were last written to [`AUTHORIZED_KEYS`]. If the record is missing, the next
 /// activation writes the keys again, and so undoes the owner's edits.
 pub fn written_keys(paths: &Paths) -> PathBuf {
-    state::directory(paths).join("written-keys")
+    config_state::directory(paths).join("written-keys")
 }
 
 /// Writes the keys only if node.yaml has changed them. A change of another setting must not bring back a key that the

@@ -4,12 +4,13 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use super::partition::{Partition, Stored, explain};
-use super::state::{self, Lock, TRIAL_MARKER};
+use super::rollback::{self, TRIAL_MARKER};
 use super::{activation, edits, nocloud, node_restore, repair, units};
 use base::logging::reason;
 use config::NodeYaml;
 use findings::{Finding, Kind, Severity};
 use node::Paths;
+use node::machine::config_state::Lock;
 use node::machine::shared_config;
 use upkeep::machine_status::Disks;
 use upkeep::settings::change::State;
@@ -38,7 +39,7 @@ pub fn load_at_boot(paths: &Paths, disks: Option<&Disks>, other_config_partition
     };
 
     let remembered = edits::remember_image(paths, &lock);
-    let other_config_partitions = if state::may_roll_back(paths) { &[] } else { other_config_partitions };
+    let other_config_partitions = if rollback::may_roll_back(paths) { &[] } else { other_config_partitions };
     let mut state = match disks {
         Some(disks) => read_partition(paths, &lock, &disks.config, other_config_partitions),
         None => State::default(),
@@ -119,13 +120,13 @@ fn read_partition(paths: &Paths, lock: &Lock, device: &Path, others: &[PathBuf])
         file_problems.push(Finding::from_message(Severity::Warning, Kind::Config, key, text));
     }
 
-    let last_good = state::last_good(paths);
+    let last_good = rollback::last_good(paths);
     let content = content.map_err(String::from);
     let on_partition = content.as_ref().map(|content| content.as_slice()).map_err(String::as_str);
     let Choice { content, problem } =
         source::choose(on_partition, last_good.as_deref().map(Vec::as_slice), has_key_variable);
 
-    let may_rewrite = problem.is_none() && warning.is_none() && !state::may_roll_back(paths);
+    let may_rewrite = problem.is_none() && warning.is_none() && !rollback::may_roll_back(paths);
     let try_store = |moved: &[u8]| Partition::open_writable(lock, device).and_then(|it| it.store(moved)).is_ok();
     // Some top-level keys are moved below `roles.capabilities`. The new form is used only if it could be stored.
     let moved = match config::virtual_ip::stored_form(content) {
@@ -135,8 +136,8 @@ fn read_partition(paths: &Paths, lock: &Lock, device: &Path, others: &[PathBuf])
     let content = moved.as_deref().map_or(content, Vec::as_slice);
     // During a trial boot, an existing last good file stays. The owner may have edited node.yaml for this image, and
     // the previous image needs a file that it accepts.
-    if problem.is_none() && (last_good.is_none() || !state::may_roll_back(paths)) {
-        state::keep_as_last_good(paths, content);
+    if problem.is_none() && (last_good.is_none() || !rollback::may_roll_back(paths)) {
+        rollback::keep_as_last_good(paths, content);
     }
 
     let mut state = shared_config::boot(paths, lock, content);

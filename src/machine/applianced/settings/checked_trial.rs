@@ -10,7 +10,7 @@ use log::warn;
 use zeroize::Zeroizing;
 
 use super::partition::{Partition, explain};
-use super::state::{self, Lock};
+use super::rollback;
 use crate::new_stick;
 use base::logging::reason;
 use findings::{Finding, Kind, Severity};
@@ -18,6 +18,7 @@ use k3s::etcd::quorum;
 use k3s::lease;
 use node::files::{self, Location};
 use node::machine::appliance_status;
+use node::machine::config_state::Lock;
 use node::state::config_file;
 use node::supervisor;
 use node::{Paths, clock};
@@ -108,7 +109,7 @@ pub fn remember(paths: &Paths, state: &State) {
 pub fn resume(paths: &Paths) -> io::Result<()> {
     let record = fs::read(paths.resolve(Path::new(UNPROVEN))).map(Zeroizing::new);
     match record.and_then(|record| Ok(serde_json::from_slice(&record)?)) {
-        Ok(unproven) if !state::may_roll_back(paths) => {
+        Ok(unproven) if !rollback::may_roll_back(paths) => {
             let lock = Lock::take(paths)?;
             let mut state = lock.load()?;
             state.resume(clock::uptime(), unproven);
@@ -128,7 +129,7 @@ pub fn restore(paths: &Paths, lock: &Lock, state: &mut State) {
         return;
     }
     state.must_restore = false;
-    state::keep_as_last_good(paths, state.confirmed());
+    rollback::keep_as_last_good(paths, state.confirmed());
 
     if let Err(error) = replace_failed(paths, lock, state.confirmed()) {
         let text = format!("the next boot uses the node.yaml that has failed: {}", explain(&error));

@@ -10,7 +10,7 @@ use log::warn;
 use zeroize::Zeroizing;
 
 use super::partition::{Partition, explain};
-use super::state::{self, Lock, TRIAL_MARKER, failure};
+use super::rollback::{self, TRIAL_MARKER};
 use super::{checked_trial, edits, login, misfit, units, way_back};
 use crate::data::takeover;
 use base::logging::reason;
@@ -20,6 +20,7 @@ use health::traffic::{self, RECOVERY_TIMEOUT};
 use node::clock;
 use node::files::{self, Location};
 use node::machine::config_editor::{self, await_activation, refusal};
+use node::machine::config_state::{Lock, failure};
 use node::machine::{appliance_status, shared_config};
 use node::state::config_summary;
 use node::{Failure, Paths, print_text};
@@ -288,7 +289,7 @@ fn preview(paths: &Paths, state: &State, proposed: &[u8], procedure: Procedure, 
 /// Stores a good file on the partition, and as the last good one.
 fn store(paths: &Paths, partition: &Partition, state: &mut State, content: &[u8]) -> Result<(), Failure> {
     partition.store(content).map_err(unwritable)?;
-    state::keep_as_last_good(paths, content);
+    rollback::keep_as_last_good(paths, content);
     state.stored(content);
     // A marker that stays only causes a needless warning at the next boot.
     drop(fs::remove_file(paths.resolve(Path::new(TRIAL_MARKER))));
@@ -342,7 +343,7 @@ pub fn confirm(paths: &Paths, is_forced: bool) -> Result<(), Failure> {
     })?;
     let content = Zeroizing::new(content);
 
-    if state::may_roll_back(paths) {
+    if rollback::may_roll_back(paths) {
         let text = "unable to confirm a change: the image is on trial, and the previous one might refuse the file; \
                     confirm again when the line 'system' of 'node-agent status' no longer says 'on trial'";
         return Err(refusal(text.to_owned()));

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use log::info;
 use nix::sys::signal::{Signal, kill};
+use nix::time::{ClockId, clock_gettime};
 use nix::unistd::Pid;
 
-use super::state;
 use base::Time;
 use node::{Paths, clock, files, supervisor};
 use units::boot::proc_stat::ProcStat;
@@ -49,7 +49,7 @@ impl Connections {
 
         let allowed = allowed_keys(state);
         if !self.allowed.is_subset(&allowed) {
-            self.removal = Some(Removal { ticks: state::now_ticks(), due: clock::uptime() + GRACE_PERIOD });
+            self.removal = Some(Removal { ticks: now_ticks(), due: clock::uptime() + GRACE_PERIOD });
         }
         self.allowed = allowed;
 
@@ -66,6 +66,12 @@ impl Connections {
             }
         }
     }
+}
+
+/// The time since boot in the unit of `/proc/PID/stat`, which is 10 ms.
+pub fn now_ticks() -> u64 {
+    let elapsed = clock_gettime(ClockId::CLOCK_BOOTTIME).map(Duration::from).unwrap_or_default();
+    u64::try_from(elapsed.as_millis() / 10).unwrap_or(u64::MAX)
 }
 
 /// The pids of the SSH connections that began at `ticks` or before. dropbear has a child for each connection.

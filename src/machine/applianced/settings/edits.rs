@@ -11,11 +11,12 @@ use zeroize::Zeroizing;
 
 use super::activation::AUTHORIZED_KEYS;
 use super::partition::{Partition, explain};
-use super::state::{self, Lock};
+use super::rollback;
 use super::units::{self, Files};
 use config::{Config, NodeYaml};
 use findings::Kind;
 use node::machine::appliance_status;
+use node::machine::config_state::{self, Lock};
 use node::machine::own_units::{COPIED, IMAGE_UNITS, TABLE, TRIAL_FILE};
 use node::{Failure, Paths};
 use upkeep::settings::change::State;
@@ -96,7 +97,7 @@ fn find(paths: &Paths, state: &State) -> Vec<Edit> {
     }
 
     let present = |directory: &str| units::read(&paths.resolve(Path::new(directory))).unwrap_or_default();
-    let saved = |name: &str| units::read(&state::directory(paths).join(name)).unwrap_or_default();
+    let saved = |name: &str| units::read(&config_state::directory(paths).join(name)).unwrap_or_default();
     let table = saved(IMAGE_UNITS).into_iter().chain(saved(COPIED)).collect();
     for (name, exists) in differing(&present(TABLE), &table).into_iter().filter(|(name, _)| name != TRIAL_FILE) {
         found.push(if exists { Edit::Unit(name) } else { Edit::RemovedUnit(name) });
@@ -117,8 +118,8 @@ pub fn warn_at_prompt(paths: &Paths) {
     // SIGALRM ends the process if a file blocks, such as a FIFO or a link to a dead NFS server.
     alarm::set(PROMPT_TIMEOUT_SECONDS);
 
-    let Ok(state) = state::peek(paths) else { return };
-    let record = state::directory(paths).join("shown-edits");
+    let Ok(state) = config_state::peek(paths) else { return };
+    let record = config_state::directory(paths).join("shown-edits");
     let mut warnings = warnings(paths, &state);
     // There is no warning about an appended key that the unit `node-yaml` is about to store. If the unit has given up,
     // it has published the warning, and the warning is shown.
@@ -148,7 +149,7 @@ fn with_appended_keys(paths: &Paths, state: &State) -> Option<Zeroizing<Vec<u8>>
     }
     let keys = text(paths, AUTHORIZED_KEYS);
     let content = Zeroizing::new(edits::with_appended_keys(state.wanted(), &keys)?);
-    let is_settled = state.is_converged() && state.deadline().is_none() && !state::may_roll_back(paths);
+    let is_settled = state.is_converged() && state.deadline().is_none() && !rollback::may_roll_back(paths);
     if !is_settled || is_copy_edited(paths, state) {
         return None;
     }
@@ -170,7 +171,7 @@ fn store_unless_edited(paths: &Paths, lock: &Lock, device: &Path, state: &mut St
     let partition = Partition::open_writable(lock, device)?;
     if partition.node_yaml().content.is_ok_and(|stored| *stored == state.wanted()) {
         partition.store(content)?;
-        state::keep_as_last_good(paths, content);
+        rollback::keep_as_last_good(paths, content);
         state.stored(content);
         info!("stored the new keys of authorized_keys in node.yaml");
     }
@@ -179,10 +180,10 @@ fn store_unless_edited(paths: &Paths, lock: &Lock, device: &Path, state: &mut St
 
 /// Stores the appended keys at the end of `ssh-copy-id`. Fails if a reboot would forget them.
 pub fn store_keys_now(paths: &Paths) -> Result<(), Failure> {
-    let lock = Lock::take(paths).map_err(state::failure)?;
-    let mut state = lock.load().map_err(state::failure)?;
+    let lock = Lock::take(paths).map_err(config_state::failure)?;
+    let mut state = lock.load().map_err(config_state::failure)?;
     store_appended_keys(paths, &lock, &mut state);
-    lock.publish(paths, &state).map_err(state::failure)?;
+    lock.publish(paths, &state).map_err(config_state::failure)?;
 
     if has_keys_of(paths, state.effective()) {
         return Ok(());
@@ -193,7 +194,7 @@ pub fn store_keys_now(paths: &Paths) -> Result<(), Failure> {
         return Err(Failure::failed(text));
     }
 
-    let cause = if state.deadline().is_some() || state::may_roll_back(paths) {
+    let cause = if state.deadline().is_some() || rollback::may_roll_back(paths) {
         "a change is on trial"
     } else {
         "authorized_keys or node.yaml has an edit that cannot be stored"

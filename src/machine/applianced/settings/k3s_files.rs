@@ -9,7 +9,6 @@ use std::{fs, io};
 use zeroize::Zeroizing;
 
 use super::partition::{Partition, explain};
-use super::state::Lock;
 use crate::data::pod_files::files_below;
 use appliance::data::k3s_files::{
     self, IMAGE_DIRECTORY, IMAGE_PREFIX, MANIFEST_DIRECTORY, REGISTRIES, REGISTRY_DIRECTORY,
@@ -20,6 +19,7 @@ use findings::{Finding, Kind, Severity, key_of};
 use node::Paths;
 use node::files::{self, Location};
 use node::machine::appliance_status::{self, publish};
+use node::machine::config_state::Lock;
 
 /// The directory in which k3s looks for `registries.yaml`.
 const K3S_CONFIG_DIRECTORY: &str = "/etc/rancher/k3s";

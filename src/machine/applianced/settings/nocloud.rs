@@ -8,7 +8,7 @@ use log::info;
 use zeroize::Zeroizing;
 
 use super::partition::{Partition, explain};
-use super::state::{self, Lock};
+use super::rollback;
 use crate::drivers::{entries, modprobe};
 use crate::storage::block;
 use appliance::layout::SECTOR_BYTES;
@@ -19,6 +19,7 @@ use base::logging::reason;
 use base::text::printable;
 use findings::{Finding, Kind, Severity, key_of};
 use node::Paths;
+use node::machine::config_state::Lock;
 use upkeep::settings::source;
 use upkeep::settings::store::Write;
 
@@ -33,7 +34,7 @@ const MAX_FILE_BYTES: u64 = 1 << 20;
 
 /// Applies a volume to `config_device`, the machine's partition `config`. Returns what the owner should know.
 pub fn apply(paths: &Paths, lock: &Lock, config_device: &Path, has_key_variable: bool) -> Vec<Finding> {
-    let last_good = state::last_good(paths);
+    let last_good = rollback::last_good(paths);
     let has_had_key = last_good.is_some() || has_key_variable;
     let volumes = find(config_device, has_had_key);
     if volumes.is_empty() {
@@ -179,7 +180,7 @@ fn store(paths: &Paths, lock: &Lock, config_device: &Path, current: &[u8], seed:
     let recorded = record.clone().unwrap_or_default();
     recorded.protect(seed);
     let mut before = recorded.clone();
-    if record.is_some() && state::may_roll_back(paths) {
+    if record.is_some() && rollback::may_roll_back(paths) {
         before.inherit_network(seed);
     }
     let after = before.after(seed);
@@ -189,13 +190,13 @@ fn store(paths: &Paths, lock: &Lock, config_device: &Path, current: &[u8], seed:
 
     // The image before an upgrade may have ignored this volume, and so left no record. The volume is then only
     // recorded: the upgrade must not rename the node, or change its addresses.
-    let is_inherited = record.is_none() && state::may_roll_back(paths);
+    let is_inherited = record.is_none() && rollback::may_roll_back(paths);
     let merged = if is_inherited {
         current.to_vec()
     } else {
         nocloud::merge(current, &before, seed).context("node.yaml on the partition config has a mistake")?
     };
-    if merged != current && state::may_roll_back(paths) {
+    if merged != current && rollback::may_roll_back(paths) {
         base::bail!("it would change node.yaml during the trial boot of an image; reboot to apply it");
     }
 

@@ -6,10 +6,11 @@ use std::{fs, io};
 
 use super::k3s_files::list;
 use super::partition::{Partition, explain};
-use super::state::{self, Lock};
+use super::rollback;
 use appliance::data::k3s_files::destination;
 use findings::{Finding, Kind, Severity};
 use node::machine::appliance_status;
+use node::machine::config_state::Lock;
 use node::state::node_restore;
 use node::{Failure, Paths, files};
 use upkeep::settings::store::Write;
@@ -43,7 +44,7 @@ pub fn adopt(paths: &Paths, lock: &Lock, device: &Path) -> Option<Finding> {
         copy_k3s_files(&node_restore::saved(paths, "config"), "", &partition)?;
         partition.sync()?;
         partition.store(content)?;
-        state::keep_as_last_good(paths, content);
+        rollback::keep_as_last_good(paths, content);
         Ok(())
     });
 

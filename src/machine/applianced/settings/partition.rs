@@ -10,10 +10,10 @@ use nix::errno::Errno;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use zeroize::Zeroizing;
 
-use super::state::Lock;
 use base::logging::reason;
 use config::Platform;
 use node::files;
+use node::machine::config_state::Lock;
 use upkeep::settings::source::{self, Listed};
 use upkeep::settings::store::{self, JOURNAL, Write};
 

@@ -8,12 +8,12 @@ use std::{fs, io};
 use zeroize::Zeroizing;
 
 use super::partition::{Partition, Stored, explain};
-use super::state::{self, Lock};
-use super::{activation, misfit, stick};
+use super::{activation, misfit, rollback, stick};
 use base::logging::reason;
 use base::text::printable;
 use config::NodeYaml;
 use findings::{Finding, Kind, Severity, key_of};
+use node::machine::config_state::Lock;
 use node::machine::shared_config;
 use node::state::keyring;
 use node::{Paths, files};
@@ -61,7 +61,7 @@ pub fn repair(
                 continue;
             }
 
-            state::keep_as_last_good(paths, &content);
+            rollback::keep_as_last_good(paths, &content);
             if let Err(error) = shared_config::repair(paths, lock, &content) {
                 let key = key_of(format!("the-SSH-keys-of-cluster.yaml-still-replace-those-of {subject}"));
                 let cause = reason(&error);
@@ -108,7 +108,7 @@ fn check(paths: &Paths, stored: Option<&Vec<u8>>, target: Option<&str>, content:
         None => accepts_correction(&machine, content)?,
     }
 
-    let last_good = state::last_good(paths);
+    let last_good = rollback::last_good(paths);
     let present = last_good.as_deref().or(stored).map(Vec::as_slice).unwrap_or_default();
     let state = State::booted_from(present, &shared_config::history(paths));
     match misfit::find_in_repair(paths, &state, content) {
@@ -162,7 +162,7 @@ fn correction(paths: &Paths, partition: &Partition, warn: &mut impl FnMut(&str, 
 /// The names and keys of this machine, whose partition has the file `stored`.
 fn machine(paths: &Paths, stored: Option<&Vec<u8>>) -> Machine {
     let mut machine = Machine::default();
-    for content in state::last_good(paths).as_deref().into_iter().chain(stored) {
+    for content in rollback::last_good(paths).as_deref().into_iter().chain(stored) {
         machine.learn(&NodeYaml::parse(content).config);
     }
     machine.names.extend(activation::generated_name(paths));

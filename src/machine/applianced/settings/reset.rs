@@ -7,11 +7,11 @@ use std::path::Path;
 use zeroize::Zeroizing;
 
 use super::partition::{Partition, explain};
-use super::state::{Lock, failure};
 use appliance::reset::{WAS_INSTALLED, stays};
 use config::NodeYaml;
 use node::Paths;
 use node::files::{self, Location};
+use node::machine::config_state::{Lock, failure};
 use upkeep::settings::store::Write;
 
 /// The file that takes all free space for a moment.

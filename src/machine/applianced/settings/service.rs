@@ -13,10 +13,11 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
 
 use super::activation::{self, Awaited};
-use super::connections::Connections;
-use super::state::{self, Lock, TRIAL_MARKER};
+use super::connections::{Connections, now_ticks};
+use super::rollback::{self, TRIAL_MARKER};
 use super::{checked_trial, edits, repair, shared_config_copies};
 use base::logging::reason;
+use node::machine::config_state::{self, Lock};
 use node::machine::{appliance_status, shared_config};
 use node::{Failure, Paths, clock};
 use upkeep::settings::change::{State, Step};
@@ -34,7 +35,7 @@ pub fn run(paths: &Paths) -> Result<(), Failure> {
 
 fn serve(paths: &Paths) -> io::Result<Infallible> {
     let events = Inotify::init(InitFlags::IN_CLOEXEC | InitFlags::IN_NONBLOCK)?;
-    events.add_watch(&state::directory(paths), AddWatchFlags::IN_MOVED_TO)?;
+    events.add_watch(&config_state::directory(paths), AddWatchFlags::IN_MOVED_TO)?;
     events.add_watch("/dev", AddWatchFlags::IN_CREATE)?;
 
     // `Some` while a restarted unit has yet to apply the file on trial. Until it has, a new login does not prove that
@@ -83,7 +84,7 @@ fn serve(paths: &Paths) -> io::Result<Infallible> {
 fn record_activation(paths: &Paths, is_applied: bool) -> io::Result<()> {
     let lock = Lock::take(paths)?;
     let mut state = lock.load()?;
-    let applied_at = if is_applied { Some(state::now_ticks()) } else { None };
+    let applied_at = if is_applied { Some(now_ticks()) } else { None };
     state.activated(applied_at);
     lock.publish(paths, &state)
 }
@@ -123,7 +124,7 @@ fn search_new_media(paths: &Paths, lock: &Lock, state: &mut State) {
     let media = repair::media();
     let searched = repair::searched(lock);
     let Some(disks) = appliance_status::read(paths).and_then(|status| status.disks) else { return };
-    if media.is_subset(&searched) || state::may_roll_back(paths) {
+    if media.is_subset(&searched) || rollback::may_roll_back(paths) {
         return;
     }
 

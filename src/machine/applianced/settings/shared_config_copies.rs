@@ -7,29 +7,30 @@ use log::{info, warn};
 use zeroize::Zeroizing;
 
 use super::partition::{Partition, explain};
-use super::state::{self, Lock};
+use super::rollback;
 use config::NodeYaml;
 use findings::{Finding, Kind, Severity};
 use node::Paths;
 use node::machine::appliance_status;
+use node::machine::config_state::Lock;
 use upkeep::settings::change::State;
 use upkeep::settings::difference::Difference;
 
 /// Writes the values of cluster.yaml into node.yaml, unless it has them already. While a change or the image is on
 /// trial, it stores only new SSH keys, which a rollback must not undo.
 pub fn store(paths: &Paths, lock: &Lock, state: &mut State) {
-    let is_on_trial = state.deadline().is_some() || state::may_roll_back(paths);
+    let is_on_trial = state.deadline().is_some() || rollback::may_roll_back(paths);
     let copy = |node_yaml: &[u8]| with_copies(state, node_yaml, is_on_trial);
     let Some(content) = copy(state.confirmed()) else { return };
 
     // The new file becomes the last good one only outside a trial. Otherwise the existing last good file, which the
     // previous image may need, gets the copies itself.
     let is_good = !is_on_trial && NodeYaml::parse(&content).is_bootable();
-    let last_good = if is_good { Some(content.clone()) } else { state::last_good(paths).and_then(|it| copy(&it)) };
+    let last_good = if is_good { Some(content.clone()) } else { rollback::last_good(paths).and_then(|it| copy(&it)) };
     match store_on_partition(paths, lock, copy) {
         Ok(()) => {
             if let Some(content) = &last_good {
-                state::replace_last_good(paths, content);
+                rollback::replace_last_good(paths, content);
             }
             state.stored_copies(&content);
             info!("stored the SSH keys and settings of cluster.yaml in node.yaml");

@@ -6,13 +6,14 @@ use std::path::Path;
 use zeroize::Zeroizing;
 
 use super::partition::Partition;
-use super::state::{self, Lock};
+use super::rollback;
 use crate::storage::block;
 use appliance::layout::{DATA, Guid};
 use config::NodeYaml;
 use config::install::Permission;
 use node::Paths;
 use node::machine::appliance_status;
+use node::machine::config_state::Lock;
 use upkeep::settings::stick::{self, RECORD, Record};
 use upkeep::settings::store::Write;
 
@@ -35,7 +36,7 @@ pub fn use_up_erase(paths: &Paths, device: &Path) -> io::Result<()> {
     Partition::open_writable(&lock, device)?.store(&content)?;
 
     if *stored == state.confirmed() && state.deadline().is_none() {
-        state::replace_last_good(paths, &content);
+        rollback::replace_last_good(paths, &content);
         state.stored(&content);
         lock.publish(paths, &state)?;
     }

@@ -12,13 +12,13 @@ use std::path::Path;
 use log::warn;
 
 use super::partition::Partition;
-use super::state::{self, Lock};
 use base::Context;
 use base::logging::reason;
 use base::text::printable;
 use findings::{Finding, Kind, Severity, legacy_key};
 use node::files::{Location, replace_bytes};
 use node::machine::appliance_status;
+use node::machine::config_state::{self, Lock};
 use node::machine::own_units::{self, COPIED, TABLE};
 use node::{Paths, supervisor};
 use upkeep::own_units::OwnUnits;
@@ -93,7 +93,7 @@ pub fn update(paths: &Paths, lock: &Lock, partition: &Partition) -> base::Result
 
 /// Copies the partition's applied files into `directory`. Returns whether there are any.
 pub fn copy_own_units(paths: &Paths, directory: &Path) -> io::Result<bool> {
-    let applied = read(&state::directory(paths).join(COPIED))?;
+    let applied = read(&config_state::directory(paths).join(COPIED))?;
     write(directory, &Files::new(), &applied)?;
     Ok(!applied.is_empty())
 }

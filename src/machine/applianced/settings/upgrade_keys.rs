@@ -4,9 +4,9 @@ use std::path::Path;
 use std::{fs, io};
 
 use super::partition::{Partition, explain};
-use super::state::Lock;
 use base::text::printable;
 use node::machine::appliance_status;
+use node::machine::config_state::Lock;
 use node::{Paths, files};
 use upkeep::upgrade::signers;
 

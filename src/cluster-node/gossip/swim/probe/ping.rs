@@ -65,7 +65,7 @@ impl Swim {
         if !self.is_me(&node) {
             return self.warn(Warning::Misdirected { from, node });
         }
-        self.note_origin(cx, from, source.as_ref());
+        self.record_origin(cx, from, source.as_ref());
         self.evidence.pinged(cx.now, self.config.profile.probe_interval);
         let (to, name) = ack_destination(from, source);
         let payload = cx.delegate.ack_payload();
@@ -83,7 +83,7 @@ impl Swim {
         if self.relays.deadlines.len() >= MAX_PENDING_RELAYS {
             return self.warn(Warning::TooManyRelays);
         }
-        self.note_origin(cx, from, source.as_ref());
+        self.record_origin(cx, from, source.as_ref());
         let (to, name) = ack_destination(from, source);
 
         let own_seq = self.unused_seq(cx.rng);

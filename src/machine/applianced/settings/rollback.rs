@@ -1,11 +1,10 @@
-//! The state of node.yaml that outlasts a command: the last good file, and whether the image allows a change.
+//! What a rollback depends on: the last good node.yaml, the marker of a trial, and whether the image is still on trial.
 
 use std::fs;
 use std::io;
 use std::path::PathBuf;
 
 use log::warn;
-use nix::time::{ClockId, clock_gettime};
 use zeroize::Zeroizing;
 
 use super::way_back;
@@ -14,17 +13,11 @@ use config::NodeYaml;
 use node::Paths;
 use node::files::{self, Location};
 use node::machine::appliance_status;
-pub use node::machine::config_state::{Lock, directory, failure, peek};
+use node::machine::config_state::Lock;
 use upkeep::settings::legacy_last_good;
 
 /// Exists during a trial, so that the next boot can say that it has rolled one back.
 pub const TRIAL_MARKER: &str = "/var/lib/cluster-os/config-on-trial";
-
-/// The time since boot in the unit of `/proc/PID/stat`, which is 10 ms.
-pub fn now_ticks() -> u64 {
-    let elapsed = clock_gettime(ClockId::CLOCK_BOOTTIME).map(std::time::Duration::from).unwrap_or_default();
-    u64::try_from(elapsed.as_millis() / 10).unwrap_or(u64::MAX)
-}
 
 /// See [`upkeep::machine_status::ApplianceStatus::may_roll_back`].
 pub fn may_roll_back(paths: &Paths) -> bool {

@@ -14,7 +14,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// How long the message stays on the screen.
 const MESSAGE_TIME: Duration = Duration::from_secs(5);
 
-/// Starts the guard as a thread, which ends when this process executes PID 1.
+/// Starts the detector as a thread, which ends when this process executes PID 1.
 pub fn start() {
     // Without the thread the machine still boots.
     drop(Builder::new().spawn(reboot_when_stalled));
