@@ -167,6 +167,7 @@ impl EventLoop {
                 }
             }
         }
+        // A failure could only be reported on the same stream.
         drop(io::stderr().lock().write_all(text.as_bytes()));
     }
 

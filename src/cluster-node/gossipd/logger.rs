@@ -55,6 +55,7 @@ impl Logger {
         bytes.extend_from_slice(line.as_bytes());
         bytes.truncate(MAX_LINE_BYTES - 1);
         bytes.push(b'\n');
+        // A failure of the log cannot be logged.
         drop(output.lock().write_all(&bytes));
     }
 }

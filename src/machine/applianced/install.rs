@@ -89,6 +89,7 @@ fn run(paths: &Paths, typed: Option<&str>, erase: bool) -> Result<(), Refusal> {
     let target = fs::canonicalize(typed).unwrap_or_else(|_| PathBuf::from(typed));
     let Some(name) = block::names().into_iter().find(|name| target == device(name) || target == Path::new(name)) else {
         Display::Command.announce("this machine has these disks:");
+        // The list is only a hint for the error that follows.
         drop(print_text(&list(&disks)));
         return Err(format!("{typed} is not a disk; name a whole disk, such as /dev/sda").into());
     };

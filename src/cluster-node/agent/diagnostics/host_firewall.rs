@@ -69,6 +69,7 @@ impl Monitor {
 
         if self.last_test_packet.is_none_or(|(last, at)| last != next || now >= at + TEST_PACKET_INTERVAL) {
             self.last_test_packet = Some((next, now));
+            // If the packet is not sent, the next one follows after the interval.
             drop(UdpSocket::bind((own, 0)).and_then(|socket| socket.send_to(&[], (next, cluster::summary::PORT))));
         }
     }

@@ -150,6 +150,7 @@ impl PrivateK3s<'_> {
 fn copy_log(log: impl io::Read) -> String {
     let mut last = Vec::<u8>::new();
     for line in BufReader::new(log).split(b'\n').map_while(Result::ok).filter(|line| !line.is_empty()) {
+        // A failure of the log cannot be logged, and the pipe must still be read to its end.
         drop(io::stderr().write_all(&[&line[..], b"\n"].concat()));
         if !last.starts_with(b"panic: ") {
             last = line;

@@ -60,6 +60,7 @@ pub fn add_skeleton(image: &Path, data: &Path) {
     for path in entries(image) {
         let copy = data.join(path.file_name().unwrap_or_default());
         if let Ok(target) = fs::read_link(&path) {
+            // A link or directory that exists already makes the call fail, and stays as it is.
             drop(symlink(target, copy));
         } else if path.is_dir() {
             drop(fs::create_dir(&copy));

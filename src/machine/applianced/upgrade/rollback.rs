@@ -93,6 +93,7 @@ fn roll_back(paths: &Paths, caller: Caller) -> Result<(), Failure> {
 
     let content = read_node_yaml.transpose()?;
     if let Some(content) = &content {
+        // The rollback goes on if the terminal is gone.
         drop(print_text(&format!("Checking that {previous} accepts node.yaml and your units ...\n")));
         check_configuration(paths, &esp, facts.loader(), &previous, content).map_err(refusal)?;
     }
@@ -111,6 +112,7 @@ fn roll_back(paths: &Paths, caller: Caller) -> Result<(), Failure> {
     publish(paths, UpgradeStatus::Pending(previous.to_string()));
     drop(esp);
 
+    // The disk is changed already, so the reboot follows even if the terminal is gone.
     drop(print_text(&format!(
         "This machine reboots into {previous}. If that trial boot fails, it returns to {running}.\n"
     )));
