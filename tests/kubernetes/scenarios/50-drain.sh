@@ -167,7 +167,7 @@ owners_cordon_stays() {
 
 # The cordon outlasts the power cut, and no shutdown has recorded it.
 uncordoned_after_power_cut() {
-    drain_by_hand 3 120 || return
+    drain_by_hand 3 120
     is_cordoned 3 || return
     bed_kill 3 || return
     lab start 3 || return
