@@ -613,7 +613,8 @@ mod tests {
         let mut outdated = member(&record(&expelled, "node2"), &expelled);
         Arc::make_mut(&mut outdated.tags).remove("mac");
         assert_eq!(verify(&outdated, &local), refused);
-        assert!(verify(&member(&record(&other, "node3"), &other), &local).is_ok());
+        let result = verify(&member(&record(&other, "node3"), &other), &local);
+        assert!(result.is_ok(), "{result:?}");
     }
 
     #[test]

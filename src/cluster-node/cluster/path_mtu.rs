@@ -212,7 +212,8 @@ mod tests {
         let mut schedule = Schedule::default();
 
         assert_eq!(schedule.due(&peers, Time::from_secs(100)), [a, b, c]);
-        assert!(schedule.due(&peers, Time::from_secs(101)).is_empty());
+        let addresses = schedule.due(&peers, Time::from_secs(101));
+        assert!(addresses.is_empty(), "{addresses:?}");
 
         peers.insert(c, (Path { via: Some("server".to_owned()), ..path.clone() }, 0));
         assert_eq!(schedule.due(&peers, Time::from_secs(102)), [c]);
@@ -221,7 +222,8 @@ mod tests {
         for (now, expected) in [(160, b), (220, b), (100 + MAX_AGE.as_secs(), a)] {
             peers.insert(b, (path.clone(), now * 1000));
             assert_eq!(schedule.due(&peers, Time::from_secs(now)), [expected]);
-            assert!(schedule.due(&peers, Time::from_secs(now + 1)).is_empty());
+            let addresses = schedule.due(&peers, Time::from_secs(now + 1));
+            assert!(addresses.is_empty(), "{addresses:?}");
         }
     }
 }

@@ -664,7 +664,8 @@ mod tests {
         assert_eq!(roster.desired(25), []);
 
         members[0].status = Status::Alive;
-        assert!(matches!(roster.update(&members, Time::ZERO)[..], [Delta::Added(_)]));
+        let deltas = roster.update(&members, Time::ZERO);
+        assert!(matches!(deltas[..], [Delta::Added(_)]), "{deltas:?}");
     }
 
     #[test]
@@ -739,26 +740,21 @@ mod tests {
 
         // A gap in gossip closes no tunnel either.
         assert_eq!(roster.update(&made(10)[..1], Time::from_secs(200)), []);
-        assert!(matches!(roster.update(&made(10), Time::from_secs(300))[..], [Delta::InvalidRecord(..)]));
+        let deltas = roster.update(&made(10), Time::from_secs(300));
+        assert!(matches!(deltas[..], [Delta::InvalidRecord(..)]), "{deltas:?}");
         assert_eq!(roster.update(&made(10), Time::from_secs(300 + super::GRACE.as_secs() - 1)), []);
         assert_eq!(port(&roster), 50_000);
 
-        assert!(matches!(
-            roster.update(&made(10), Time::from_secs(300 + super::GRACE.as_secs()))[..],
-            [Delta::Changed(_)]
-        ));
+        let deltas = roster.update(&made(10), Time::from_secs(300 + super::GRACE.as_secs()));
+        assert!(matches!(deltas[..], [Delta::Changed(_)]), "{deltas:?}");
         assert_eq!(port(&roster), 10);
         assert_eq!(roster.refused().count(), 0);
 
         assert_eq!(roster.update(&made(10), Time::from_secs(301 + super::GRACE.as_secs())), []);
-        assert!(matches!(
-            roster.update(&made(9), Time::from_secs(400 + super::GRACE.as_secs()))[..],
-            [Delta::InvalidRecord(..)]
-        ));
-        assert!(matches!(
-            roster.update(&made(11), Time::from_secs(401 + super::GRACE.as_secs()))[..],
-            [Delta::Changed(_)]
-        ));
+        let deltas = roster.update(&made(9), Time::from_secs(400 + super::GRACE.as_secs()));
+        assert!(matches!(deltas[..], [Delta::InvalidRecord(..)]), "{deltas:?}");
+        let deltas = roster.update(&made(11), Time::from_secs(401 + super::GRACE.as_secs()));
+        assert!(matches!(deltas[..], [Delta::Changed(_)]), "{deltas:?}");
         assert_eq!(port(&roster), 11);
     }
 
@@ -770,12 +766,11 @@ mod tests {
         roster.update(&made(50_000), Time::ZERO);
         roster.update(&[Member { status: Status::Left, ..made(50_000)[0].clone() }], Time::from_secs(50));
 
-        assert!(matches!(roster.update(&made(10), Time::from_secs(100))[..], [Delta::Refused(..)]));
+        let deltas = roster.update(&made(10), Time::from_secs(100));
+        assert!(matches!(deltas[..], [Delta::Refused(..)]), "{deltas:?}");
         assert_eq!(roster.update(&made(10), Time::from_secs(99 + super::GRACE.as_secs())), []);
-        assert!(matches!(
-            roster.update(&made(10), Time::from_secs(100 + super::GRACE.as_secs()))[..],
-            [Delta::Added(_)]
-        ));
+        let deltas = roster.update(&made(10), Time::from_secs(100 + super::GRACE.as_secs()));
+        assert!(matches!(deltas[..], [Delta::Added(_)]), "{deltas:?}");
     }
 
     #[test]
@@ -786,7 +781,8 @@ mod tests {
         let good = members[0].clone();
 
         Arc::make_mut(&mut members[0].tags).insert("ip".to_owned(), "10.42.9.9".to_owned());
-        assert!(matches!(roster.update(&members, Time::ZERO)[..], [Delta::InvalidRecord(..)]));
+        let deltas = roster.update(&members, Time::ZERO);
+        assert!(matches!(deltas[..], [Delta::InvalidRecord(..)]), "{deltas:?}");
 
         members[0] = good.clone();
         roster.update(&members, Time::ZERO);
@@ -796,7 +792,8 @@ mod tests {
 
         members[0] = good;
         members[0].addr = "10.42.0.7".parse().unwrap();
-        assert!(matches!(roster.update(&members, Time::ZERO)[..], [.., Delta::Refused(..)]));
+        let deltas = roster.update(&members, Time::ZERO);
+        assert!(matches!(deltas[..], [.., Delta::Refused(..)]), "{deltas:?}");
     }
 
     #[test]
@@ -1101,7 +1098,8 @@ mod tests {
         let mut members = [joined(2, "node2")];
         roster.update(&members, Time::ZERO);
         members[0].addr = "172.30.0.77".parse().unwrap();
-        assert!(matches!(roster.update(&members, Time::ZERO)[..], [Delta::Changed(_)]));
+        let deltas = roster.update(&members, Time::ZERO);
+        assert!(matches!(deltas[..], [Delta::Changed(_)]), "{deltas:?}");
         let (_, announced) = roster.announced().next().unwrap();
         assert_eq!(announced, Announced { signed: Vec::new(), gossip: "172.30.0.77:51820".parse().ok() });
     }
@@ -1171,10 +1169,8 @@ mod tests {
         assert_eq!(roster.update(std::slice::from_ref(&bad), Time::from_secs(100)), []);
 
         assert_eq!(roster.update(std::slice::from_ref(&good), Time::from_secs(200)), []);
-        assert!(matches!(
-            roster.update(std::slice::from_ref(&bad), Time::from_secs(300))[..],
-            [Delta::InvalidRecord(..)]
-        ));
+        let seen = roster.update(std::slice::from_ref(&bad), Time::from_secs(300));
+        assert!(matches!(seen[..], [Delta::InvalidRecord(..)]), "{seen:?}");
         assert_eq!(roster.update(std::slice::from_ref(&bad), Time::from_secs(300 + super::GRACE.as_secs() - 1)), []);
 
         let deltas = roster.update(std::slice::from_ref(&bad), Time::from_secs(300 + super::GRACE.as_secs()));

@@ -338,7 +338,7 @@ mod tests {
         assert_eq!(search.due().map(Time::secs), None);
 
         let first = (100..200).find(|now| search.next("a", &lost, 2, Time::from_secs(*now)).is_some()).unwrap();
-        assert!(first <= 110);
+        assert!(first <= 110, "{first}");
         assert_eq!(search.due().map(Time::secs), Some(first + 10));
         assert_eq!(search.next("a", &lost, 2, Time::from_secs(first + 9)), None);
         assert_eq!(search.next("a", &lost, 2, Time::from_secs(first + 10)), Some(lost[0].clone()));

@@ -109,9 +109,10 @@ impl Destination {
             Some(("sftp", rest)) => Destination::sftp(text, rest).ok_or_else(|| {
                 invalid("not an address for SFTP", "sftp:USER@HOST:/PATH or sftp://USER@HOST:PORT//PATH")
             }),
-            _ => {
-                Err(Invalid::new("not a backup destination", "begin it with s3:, rest: or sftp:, or write a whole path"))
-            }
+            _ => Err(Invalid::new(
+                "not a backup destination",
+                "begin it with s3:, rest: or sftp:, or write a whole path",
+            )),
         }
     }
 

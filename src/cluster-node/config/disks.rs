@@ -192,6 +192,7 @@ mod tests {
         }
 
         let list = NodeYaml::parse(b"disks:\n- label: a\n");
-        assert!(joined(&list.mistakes).starts_with("line 1: disks: not mount points with disks; write a line such"));
+        let message = joined(&list.mistakes);
+        assert!(message.starts_with("line 1: disks: not mount points with disks; write a line such"), "{message}");
     }
 }

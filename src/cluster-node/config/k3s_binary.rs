@@ -204,7 +204,7 @@ mod tests {
 
     #[test]
     fn a_mistake_names_no_binary_and_leaves_the_node_in_its_cluster() {
-        for (value, cause) in [
+        let cases = [
             ("https://me:secret@a/k3s", "write source and sha256 below it"),
             ("{source: /a}", "it needs both source and sha256"),
             ("{amd64: }", "amd64: it needs both"),
@@ -217,7 +217,9 @@ mod tests {
             ("{source: ../k3s, sha256: SUM}", "neither a URL nor"),
             ("{x86_64: {source: /a, sha256: SUM}}", "expected one of source, sha256, amd64, arm64"),
             ("{source: /a, sha256: SUM, arm64: {source: /b, sha256: SUM}}", "expected source or sha256"),
-        ] {
+        ];
+
+        for (value, cause) in cases {
             let file = parse(value);
             let text = joined(&file.mistakes_in(Part::K3sBinary));
             assert!(text.contains(cause), "{value}: {text}");

@@ -323,7 +323,8 @@ mod tests {
         assert!(found[14].contains("no-break space"), "{}", found[14]);
 
         let many = parse(&(0..50).map(|n| format!("key{n}:\n")).collect::<String>());
-        assert!(joined(&many.mistakes).ends_with("; and 30 more"));
+        let message = joined(&many.mistakes);
+        assert!(message.ends_with("; and 30 more"), "{message}");
 
         for name in ["-x", "x-", "a..b", ".a", "a.", "a.-b", "a-.b"] {
             assert!(value::name(name).is_err(), "{name}");
@@ -332,7 +333,7 @@ mod tests {
 
     #[test]
     fn no_mistake_shows_a_secret() {
-        for text in [
+        let cases = [
             "cluster: {auth_key:KEY}",
             "cluster:\n  auth_key:KEY",
             "cluster:\n  KEY:",
@@ -345,7 +346,9 @@ mod tests {
             "cluster:\n  auth_key: {KEY: 1, KEY: 2}",
             "discovery: {encrypt_key: xKEY}",
             "login: {password_hash: KEY, ssh_authorized_keys: KEY}",
-        ] {
+        ];
+
+        for text in cases {
             let message = joined(&parse(&text.replace("KEY", KEY)).mistakes);
             assert!(!message.is_empty(), "{text}: {message}");
             assert!(!message.contains("a2tr"), "{text}: {message}");
@@ -431,7 +434,8 @@ mod tests {
     fn a_file_that_stands_alone_needs_a_key() {
         let template = parse(include_str!("../../../images/appliance/disk/config/node.yaml"));
         assert_eq!(template.mistakes, []);
-        assert!(joined(&template.mistakes_alone()).starts_with("line 5: cluster.auth_key: there is no auth_key below"));
+        let message = joined(&template.mistakes_alone());
+        assert!(message.starts_with("line 5: cluster.auth_key: there is no auth_key below"), "{message}");
         for (text, count) in [("", 1), ("cluster: {auth_key: ''}", 1), ("cluster:\n\tauth_key: x", 1)] {
             assert_eq!(parse(text).mistakes_alone().len(), count, "{text}");
         }
@@ -458,7 +462,8 @@ mod tests {
         }
 
         let quoted = parse(&text.replace(KEY, &format!("\u{201c}{KEY}\u{201d}")));
-        assert!(joined(&quoted.mistakes).contains("cluster.auth_key: not base64; it has typographic quotes"));
+        let message = joined(&quoted.mistakes);
+        assert!(message.contains("cluster.auth_key: not base64; it has typographic quotes"), "{message}");
     }
 
     #[test]

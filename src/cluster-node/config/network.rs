@@ -414,7 +414,7 @@ mod tests {
 
     #[test]
     fn each_mistake_has_its_line() {
-        for (text, expected) in [
+        let cases = [
             (
                 "address: 192.168.1.10",
                 "line 2: network.address: 192.168.1.10 has no prefix; write 192.168.1.10/24 if the netmask is 255.255.255.0, or /32 if it is \
@@ -462,7 +462,9 @@ mod tests {
                 "line 2: network.adress: unknown key, expected one of address, gateway, dns, vlan, mtu, routes, ntp, links, \
                  proxy, no_proxy; write address if that is meant",
             ),
-        ] {
+        ];
+
+        for (text, expected) in cases {
             assert_eq!(outcome(&format!("network:\n  {text}\n")), expected);
         }
     }

@@ -125,7 +125,7 @@ mod tests {
 
     #[test]
     fn an_unusable_address_is_a_mistake() {
-        for (text, cause) in [
+        let cases = [
             ("192.168.1.50/24", "no prefix length"),
             ("fd00::5", "IPv6"),
             ("api.example", "not an IPv4 address"),
@@ -138,7 +138,9 @@ mod tests {
             ("192.168.1.255\nnetwork: {address: 192.168.1.5/24}", "broadcast"),
             ("192.168.1.5\ndiscovery: {advertise: 192.168.1.5}", "own address"),
             ("192.168.1.5\nnetworking: {endpoints: ['192.168.1.5:51820']}", "own address"),
-        ] {
+        ];
+
+        for (text, cause) in cases {
             let said = joined(&NodeYaml::parse(format!("virtual_ip: {text}\n").as_bytes()).mistakes);
             assert!(said.starts_with("line 1: virtual_ip: "), "{text}: {said}");
             assert!(said.contains(cause), "{text}: {said}");

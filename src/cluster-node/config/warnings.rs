@@ -166,7 +166,7 @@ mod tests {
 
     #[test]
     fn a_public_topic_and_half_a_setting_are_only_warnings() {
-        for (text, keys) in [
+        let cases = [
             ("alerts: {url: 'https://ntfy.sh/a-long-random-topic'}", "alerts.url"),
             ("upgrade: {window: '0 3 * * 0'}", "upgrade.window"),
             ("backup: {password: a}", "backup.password"),
@@ -179,7 +179,9 @@ mod tests {
             ("alerts: {url: 'https://YOUR-SERVER/YOUR-TOPIC'}", "alerts.url"),
             ("roles: {capabilities: {upgrade: {window: '0 3 * * 0'}}}", "roles.capabilities.upgrade.window"),
             ("upgrade: {window: '0 3 * * 0', channel: 'http://a/b'}\nalerts: {url: 'http://a/b'}", ""),
-        ] {
+        ];
+
+        for (text, keys) in cases {
             let file = NodeYaml::parse(text.as_bytes());
             assert_eq!(file.mistakes, []);
             assert_eq!(file.warnings.iter().map(|warning| warning.key.as_str()).collect::<String>(), keys);

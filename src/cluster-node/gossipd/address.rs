@@ -216,6 +216,7 @@ mod tests {
         assert_eq!(advertised(at("0.0.0.0"), Some(at("10.0.0.1:1"))), Some(at("10.0.0.1:1")));
         assert_eq!(advertised(at("10.0.0.2"), None), Some(at("10.0.0.2")));
         assert_eq!(of_interface("lo").first(), Some(&"127.0.0.1".parse().unwrap()));
-        assert!(of_interface("no-such-link").is_empty());
+        let addresses = of_interface("no-such-link");
+        assert!(addresses.is_empty(), "{addresses:?}");
     }
 }

@@ -228,7 +228,8 @@ mod tests {
             assert_eq!(error(code, &body.to_string()).status(), Some(status), "{body}");
         }
 
-        assert!(matches!(error(401, ""), Error::Certificate(_)));
+        let found = error(401, "");
+        assert!(matches!(found, Error::Certificate(_)), "{found:?}");
         assert!(error(429, "").is_slow());
         assert!(error(504, "").is_slow());
         assert!(!error(503, "").is_slow());

@@ -203,7 +203,8 @@ mod tests {
 
     #[test]
     fn servers_are_probed_only_if_there_is_a_choice() {
-        assert!(to_probe(&[(A, true), (B, false)]).is_empty());
+        let addresses = to_probe(&[(A, true), (B, false)]);
+        assert!(addresses.is_empty(), "{addresses:?}");
         assert_eq!(to_probe(&[(A, true), (B, false), (C, true)]), [A, C]);
     }
 }

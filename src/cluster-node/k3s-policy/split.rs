@@ -96,7 +96,7 @@ mod tests {
     #[test]
     fn a_node_keeps_its_cluster_and_a_new_one_takes_the_larger_or_older() {
         // The columns: this node's CA, whether it has etcd data, the CAs of the servers, and the servers to avoid.
-        for (own, has_data, servers, foreign) in [
+        let cases = [
             ('?', false, "no", "n"),
             ('?', false, "non", "o"),
             ('?', false, "??", ""),
@@ -106,7 +106,9 @@ mod tests {
             ('o', true, "n", "n"),
             ('n', true, "oo", "oo"),
             ('o', true, "r?o", ""),
-        ] {
+        ];
+
+        for (own, has_data, servers, foreign) in cases {
             // The last byte of a server's address is its letter, so that the result can be read as letters again.
             let living = Vec::from_iter(servers.chars().map(|it| (Ipv4Addr::from_bits(it.into()), authority(it))));
             let found = foreign_servers(authority(own).as_ref(), has_data, &living);

@@ -312,7 +312,7 @@ mod tests {
     #[test]
     fn versions_move_by_one_minor_with_the_servers_first() {
         // The versions lack their leading `1.`. `server` is the oldest version among the other servers, or empty.
-        for (role, old, new, server, expected) in [
+        let cases = [
             (Role::Server, "34.2", "34.9", "33.1", "allowed"),
             (Role::Server, "34.9", "34.2", "", "allowed"),
             (Role::Server, "34.2", "35.0", "34.2", "allowed"),
@@ -333,7 +333,9 @@ mod tests {
             (Role::Agent, "33.2", "36.1", "36.0", "allowed"),
             (Role::Agent, "33.2", "36.1", "", "ServersFirst"),
             (Role::Agent, "35.0", "34.2", "35.0", "allowed"),
-        ] {
+        ];
+
+        for (role, old, new, server, expected) in cases {
             let verdict = verdict(&change(role, old, new, server));
             assert!(verdict.contains(expected), "{role:?} from {old} to {new}: {verdict}");
         }

@@ -322,12 +322,14 @@ mod tests {
     fn only_the_pods_of_a_node_that_gossip_has_lost_are_to_be_freed() {
         let pods = from_value(json!([{"metadata": metadata("StatefulSet", ""), "spec": {"nodeName": "b"}}])).unwrap();
         let mut objects = Objects { nodes: vec![node("b", false, "")], pods, ..Objects::default() };
-        assert!(warnings(&objects, "a").contains("wait for b, which does not answer: d/x; "));
+        let text = warnings(&objects, "a");
+        assert!(text.contains("wait for b, which does not answer: d/x; "), "{text}");
         assert_eq!(warnings(&objects, "ab"), "");
 
         objects.nodes = vec![node("b", true, "")];
         objects.nodes[0].spec.taints = from_value(json!([{"key": OUT_OF_SERVICE, "effect": "NoExecute"}])).unwrap();
-        assert!(warnings(&objects, "ab").ends_with("out-of-service-"));
+        let text = warnings(&objects, "ab");
+        assert!(text.ends_with("out-of-service-"), "{text}");
     }
 
     #[test]

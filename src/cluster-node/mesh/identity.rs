@@ -353,7 +353,7 @@ mod tests {
         }
         let identity = Identity::from_seed(&[7; 32]);
         let shown = format!("{identity:?}");
-        assert!(shown.contains(identity.node_id().as_str()));
+        assert!(shown.contains(identity.node_id().as_str()), "{shown}");
         assert!(!shown.contains(&STANDARD.encode([7; 32])[..20]), "{shown}");
         assert!(!shown.contains("7, 7"), "{shown}");
     }

@@ -434,7 +434,8 @@ mod tests {
         cluster.now += GRANT_TIMEOUT;
         assert_eq!(cluster.take("b", Reason::Image), held("c", Reason::K3sSettings));
         cluster.off = Some("c");
-        assert!(cluster.take("b", Reason::Image).is_ok());
+        let result = cluster.take("b", Reason::Image);
+        assert!(result.is_ok(), "{result:?}");
     }
 
     #[test]
@@ -443,15 +444,18 @@ mod tests {
         cluster.take("c", Reason::Settings).unwrap();
         cluster.off = Some("c");
         cluster.removed = Some("c");
-        assert!(cluster.take("b", Reason::Settings).is_ok());
+        let result = cluster.take("b", Reason::Settings);
+        assert!(result.is_ok(), "{result:?}");
     }
 
     #[test]
     fn a_failed_restart_blocks_only_the_same_reason_unless_it_is_overdue() {
         let failed = || Cluster { own: "b", failed: Some(Reason::Certificates), ..Cluster::default() };
         assert_eq!(failed().take("b", Reason::Certificates), Err(Obstacle::Failed("a".to_owned())));
-        assert!(failed().take("b", Reason::K3sSettings).is_ok());
-        assert!(take(&mut failed(), Reason::Certificates, Urgency::Overdue).is_ok());
+        let result = failed().take("b", Reason::K3sSettings);
+        assert!(result.is_ok(), "{result:?}");
+        let result = take(&mut failed(), Reason::Certificates, Urgency::Overdue);
+        assert!(result.is_ok(), "{result:?}");
     }
 
     #[test]
@@ -462,7 +466,8 @@ mod tests {
         release(&mut cluster, Reason::Settings);
 
         cluster.off = None;
-        assert!(cluster.take("b", Reason::Image).is_ok());
+        let result = cluster.take("b", Reason::Image);
+        assert!(result.is_ok(), "{result:?}");
     }
 
     #[test]

@@ -303,7 +303,8 @@ mod tests {
         let long = [b"\"", &[b'x'; MAX_REQUEST_BYTES][..]].concat();
         for broken in [&b"{\"execute\":\"gue\xff"[..], b"\n\nnonsense {\n", b"[1]", b"{\"a\n", b"\xff\xff", &long] {
             let mut agent = Agent::default();
-            assert!(!run(&mut agent, 0, broken).contains("return"));
+            let text = run(&mut agent, 0, broken);
+            assert!(!text.contains("return"), "{text}");
             let reply: serde_json::Value = serde_json::from_str(&run(&mut agent, 0, sync)).unwrap();
             assert_eq!(reply, serde_json::json!({"return": 7, "id": "a"}));
         }
@@ -329,12 +330,14 @@ mod tests {
         assert_eq!(execute(agent, 5, "guest-fsfreeze-freeze"), "{\"return\":2}\n");
 
         // A second request must not prolong the freeze.
-        assert!(execute(agent, 50, "guest-fsfreeze-freeze").contains("frozen already"));
+        let text = execute(agent, 50, "guest-fsfreeze-freeze");
+        assert!(text.contains("frozen already"), "{text}");
         assert_eq!(execute(agent, 4 + FREEZE_TIMEOUT_SECONDS, "guest-fsfreeze-status"), "{\"return\":\"frozen\"}\n");
 
         assert_eq!(run(agent, 5 + FREEZE_TIMEOUT_SECONDS, b""), "EndFreeze");
         assert_eq!(execute(agent, 99, "guest-fsfreeze-status"), "{\"return\":\"thawed\"}\n");
-        assert!(execute(agent, 99, "guest-fsfreeze-thaw").contains("has ended after 60 s"));
+        let text = execute(agent, 99, "guest-fsfreeze-thaw");
+        assert!(text.contains("has ended after 60 s"), "{text}");
 
         execute(agent, 100, "guest-fsfreeze-freeze");
         assert_eq!(execute(agent, 101, "guest-fsfreeze-thaw"), "{\"return\":2}\n");
@@ -355,7 +358,8 @@ mod tests {
 
         assert_eq!(execute(agent, 0, "guest-set-time"), "SetTime(None)");
         execute(agent, 0, "guest-fsfreeze-freeze");
-        assert!(execute(agent, 0, "guest-set-time").contains("thaw them first"));
+        let text = execute(agent, 0, "guest-set-time");
+        assert!(text.contains("thaw them first"), "{text}");
     }
 
     #[test]
@@ -366,6 +370,7 @@ mod tests {
         };
         assert_eq!(execute(&mut Agent::default(), 0, "guest-shutdown"), "Shutdown(PowerOff)");
         assert_eq!(with("reboot"), "Shutdown(Reboot)");
-        assert!(with("sleep").contains("GenericError"));
+        let text = with("sleep");
+        assert!(text.contains("GenericError"), "{text}");
     }
 }

@@ -289,7 +289,7 @@ mod tests {
 
     #[test]
     fn only_a_built_in_disk_is_internal() {
-        for (path, is_removable, kind, expected) in [
+        let cases = [
             (
                 "pci0000:00/0000:00:17.0/ata1/host0/target0:0:0/0:0:0:0/block/sda",
                 false,
@@ -307,7 +307,9 @@ mod tests {
                 Attachment::Usb,
             ),
             ("platform/host2/session1/target2:0:0/2:0:0:1/block/sdc", false, Some("0"), Attachment::Other),
-        ] {
+        ];
+
+        for (path, is_removable, kind, expected) in cases {
             assert_eq!(Attachment::of(&format!("../devices/{path}"), is_removable, kind), expected, "{path}");
         }
     }

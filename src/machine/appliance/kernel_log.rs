@@ -133,7 +133,8 @@ mod tests {
         let mut filter = Filter::new(8, Time::ZERO);
         assert_eq!(feed(&mut filter, "3,7,1,-;old\n"), None);
         assert_eq!(feed(&mut filter, "3,8,2,-;new\n").unwrap(), "[    0.000002] new\n");
-        assert!(feed(&mut filter, "3,12,3,-;later\n").unwrap().starts_with("3 messages came too fast"));
+        let text = feed(&mut filter, "3,12,3,-;later\n").unwrap();
+        assert!(text.starts_with("3 messages came too fast"), "{text}");
     }
 
     #[test]
@@ -147,6 +148,7 @@ mod tests {
         assert!(error.ends_with("] I/O error\n"), "{error}");
 
         assert!(feed(&mut filter, "6,10001,2100000,-;later\n").is_some());
-        assert!(feed(&mut filter, "6,10002,2100001,-;too soon\n").is_none());
+        let found = feed(&mut filter, "6,10002,2100001,-;too soon\n");
+        assert!(found.is_none(), "{found:?}");
     }
 }

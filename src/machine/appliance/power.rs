@@ -123,7 +123,7 @@ mod tests {
 
     #[test]
     fn the_usual_command_lines_work() {
-        for (line, goal, urgency) in [
+        let cases = [
             ("reboot", Reboot, Orderly),
             ("reboot now", Reboot, Orderly),
             ("reboot -h", Reboot, Orderly),
@@ -138,7 +138,9 @@ mod tests {
             ("shutdown -H -h +0", Halt, Orderly),
             ("shutdown -r now new kernel", Reboot, Orderly),
             ("shutdown now -r", Reboot, Orderly),
-        ] {
+        ];
+
+        for (line, goal, urgency) in cases {
             assert_eq!(typed(line), Ok(Some((goal, urgency))), "{line}");
         }
     }

@@ -30,7 +30,8 @@ mod tests {
         let paths = Paths::new(scratch.path().to_owned());
         let advice = || crate::event_loop::report::advice(&paths, "/identity.json".as_ref());
 
-        assert!(advice().ends_with("/identity.json.copied && initctl restart identity wg0 gossip node-agent"));
+        let text = advice();
+        assert!(text.ends_with("/identity.json.copied && initctl restart identity wg0 gossip node-agent"), "{text:?}");
         appliance_status::update(&paths, |status| status.runs_k3s = true).unwrap();
         assert_eq!(advice(), "node-agent new-identity");
     }

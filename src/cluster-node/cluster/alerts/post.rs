@@ -254,7 +254,7 @@ mod tests {
             assert!(post.text.len() <= MAX_TEXT_BYTES, "{}", post.text);
             assert!(post.text.contains(" more; "), "{}", post.text);
             assert_eq!(post.items.iter().filter(|item| item.news != News::Event).count(), 600);
-            assert!(post.items.len() < 602);
+            assert!(post.items.len() < 602, "{}", post.items.len());
         }
     }
 }

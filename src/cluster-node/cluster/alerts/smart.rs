@@ -156,7 +156,9 @@ mod tests {
             assert_eq!(check(&failing, no_verdict), failing);
             assert_eq!(check(&none, no_verdict).lasting(), none);
         }
-        assert!(check(&failing, r#"{"smart_status":{"passed":true}}"#).findings().is_empty());
-        assert!(failing.after([]).findings().is_empty());
+        let findings = check(&failing, r#"{"smart_status":{"passed":true}}"#).findings();
+        assert!(findings.is_empty(), "{findings:?}");
+        let findings = failing.after([]).findings();
+        assert!(findings.is_empty(), "{findings:?}");
     }
 }

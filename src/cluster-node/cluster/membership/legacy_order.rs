@@ -77,7 +77,8 @@ mod tests {
             for expelled in [None, Some(longest.clone())] {
                 let key = if step == OrderStep::Farewell { None } else { Secret::new(&[7; 32]) };
                 let order = Order { step, key, expelled };
-                assert!(order.text().len() < 400);
+                let length = order.text().len();
+                assert!(length < 400, "{length}");
                 assert_eq!(Order::parse(order.text().as_bytes()), Some(order));
             }
         }

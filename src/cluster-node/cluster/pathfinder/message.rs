@@ -180,7 +180,7 @@ mod tests {
 
             for message in [Message::Ping(beat), Message::Pong(beat), Message::Carry(note), Message::Carried(note)] {
                 let bytes = message.encode();
-                assert!(bytes.len() <= MAX_MESSAGE_BYTES);
+                assert!(bytes.len() <= MAX_MESSAGE_BYTES, "{}", bytes.len());
                 assert_eq!(Message::decode(&bytes), Some(message));
                 assert_eq!(Message::decode(&bytes[..bytes.len() - 1]), None);
             }

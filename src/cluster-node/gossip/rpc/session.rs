@@ -442,7 +442,8 @@ mod tests {
     fn handshake_done() -> Session {
         let mut session = Session::new(Secret::default());
         session.receive(&request("handshake", 1, Some(&Fields([("Version", &RPC_VERSION)]))));
-        assert!(session.next(Time::ZERO).is_none());
+        let seen = session.next(Time::ZERO);
+        assert!(seen.is_none(), "{seen:?}");
         drop(take_output(&mut session));
         session
     }
@@ -469,15 +470,18 @@ mod tests {
         for (word, expected_error) in [("open", "Invalid"), ("open sesam", "Invalid"), ("open sesame", "")] {
             session.receive(&request("stats", 2, None));
             assert!(session.next(Time::ZERO).is_none(), "{word}");
-            assert!(take_output(&mut session).contains("Authentication required"));
+            let text = take_output(&mut session);
+            assert!(text.contains("Authentication required"), "{text}");
 
             session.receive(&request("auth", 3, Some(&Fields([("AuthKey", &word)]))));
-            assert!(session.next(Time::ZERO).is_none());
+            let seen = session.next(Time::ZERO);
+            assert!(seen.is_none(), "{seen:?}");
             assert_eq!(take_output(&mut session).contains("Invalid"), expected_error == "Invalid", "{word}");
         }
 
         session.receive(&request("stats", 4, None));
-        assert!(matches!(session.next(Time::ZERO), Some(NodeRequest::Stats)));
+        let seen = session.next(Time::ZERO);
+        assert!(matches!(seen, Some(NodeRequest::Stats)), "{seen:?}");
     }
 
     #[test]
@@ -495,9 +499,11 @@ mod tests {
 
             for _ in 0..1000 {
                 session.receive(&then.repeat(100));
-                assert!(session.next(Time::ZERO).is_none());
+                let seen = session.next(Time::ZERO);
+                assert!(seen.is_none(), "{seen:?}");
                 assert!(session.outbox.bytes() < 8 << 10, "{} bytes", session.outbox.bytes());
-                assert!(session.input.shrink() < 8 << 10);
+                let length = session.input.shrink();
+                assert!(length < 8 << 10, "{length}");
             }
 
             assert!(session.closing);
@@ -511,12 +517,15 @@ mod tests {
         let join = Fields([("Existing", &vec!["a".to_owned()] as &dyn Pack), ("Replay", &false)]);
         session.receive(&[request("join", 2, Some(&join)), request("leave", 3, None)].concat());
 
-        assert!(matches!(session.next(Time::ZERO), Some(NodeRequest::Join { .. })));
-        assert!(session.next(Time::ZERO).is_none());
+        let seen = session.next(Time::ZERO);
+        assert!(matches!(seen, Some(NodeRequest::Join { .. })), "{seen:?}");
+        let seen = session.next(Time::ZERO);
+        assert!(seen.is_none(), "{seen:?}");
         assert!(!session.wants_input());
 
         session.answer(NodeResponse::Joined(1, String::new(), Vec::new()));
-        assert!(matches!(session.next(Time::ZERO), Some(NodeRequest::Leave)));
+        let seen = session.next(Time::ZERO);
+        assert!(matches!(seen, Some(NodeRequest::Leave)), "{seen:?}");
         session.answer(NodeResponse::Done);
         assert!(session.wants_input());
         assert!(!session.is_finished());
@@ -529,7 +538,8 @@ mod tests {
             let mut session = handshake_done();
             session.receive(&request("stream", 2, Some(&Fields([("Type", &"query")]))));
             session.receive(&request("stream", 3, Some(&Fields([("Type", &"*")]))));
-            assert!(session.next(Time::ZERO).is_none());
+            let seen = session.next(Time::ZERO);
+            assert!(seen.is_none(), "{seen:?}");
 
             session.event(Time::ZERO, &query(until));
             let respond = Fields([("ID", &1_u64 as &dyn Pack), ("Payload", &b"yes".to_vec())]);
@@ -538,7 +548,8 @@ mod tests {
             assert_eq!(matches!(pending, Some(NodeRequest::Respond { key: 40, .. })), taken);
 
             session.answer(NodeResponse::Done);
-            assert!(session.next(now).is_none());
+            let seen = session.next(now);
+            assert!(seen.is_none(), "{seen:?}");
             assert_eq!(take_output(&mut session).matches("No pending queries").count(), if taken { 1 } else { 2 });
         }
     }
@@ -547,7 +558,8 @@ mod tests {
     fn a_stopped_monitor_sends_no_more_lines() {
         let mut session = handshake_done();
         session.receive(&request("monitor", 2, Some(&Fields([("LogLevel", &"Warn")]))));
-        assert!(matches!(session.next(Time::ZERO), Some(NodeRequest::Lines)));
+        let seen = session.next(Time::ZERO);
+        assert!(matches!(seen, Some(NodeRequest::Lines)), "{seen:?}");
 
         let line = |level: Level| Line { level, text: format!("[{level}] something").into() };
         session.answer(NodeResponse::Lines(vec![line(Level::Info), line(Level::Warn)]));
@@ -560,14 +572,18 @@ mod tests {
         assert!(!text.contains("DEBUG"), "{text}");
 
         session.receive(&request("monitor", 3, Some(&Fields([("LogLevel", &"err")]))));
-        assert!(session.next(Time::ZERO).is_none());
-        assert!(take_output(&mut session).contains("Monitor already exists"));
+        let seen = session.next(Time::ZERO);
+        assert!(seen.is_none(), "{seen:?}");
+        let shown = take_output(&mut session);
+        assert!(shown.contains("Monitor already exists"), "{shown}");
 
         session.receive(&request("stop", 4, Some(&Fields([("Stop", &2_u64)]))));
-        assert!(session.next(Time::ZERO).is_none());
+        let seen = session.next(Time::ZERO);
+        assert!(seen.is_none(), "{seen:?}");
         drop(take_output(&mut session));
         session.line(&line(Level::Err));
-        assert!(take_output(&mut session).is_empty());
+        let shown = take_output(&mut session);
+        assert!(shown.is_empty(), "{shown}");
     }
 
     #[test]
@@ -576,7 +592,8 @@ mod tests {
         session.receive(&request("stream", 2, Some(&Fields([("Type", &"")]))));
         let body = Fields([("Name", &"up" as &dyn Pack), ("Payload", &Vec::<u8>::new())]);
         session.receive(&request("query", 3, Some(&body)));
-        assert!(matches!(session.next(Time::ZERO), Some(NodeRequest::Query(_))));
+        let seen = session.next(Time::ZERO);
+        assert!(matches!(seen, Some(NodeRequest::Query(_))), "{seen:?}");
         session.answer(NodeResponse::QuerySent(8));
 
         for _ in 0..10_000 {
@@ -592,7 +609,8 @@ mod tests {
         let text = take_output(&mut session);
         assert!(text.len() < 6 << 20, "{}", text.len());
         assert_eq!(text.matches("done").count(), 1);
-        assert!(matches!(session.next(Time::ZERO), Some(NodeRequest::Stats)));
+        let seen = session.next(Time::ZERO);
+        assert!(matches!(seen, Some(NodeRequest::Stats)), "{seen:?}");
     }
 
     #[test]
@@ -600,7 +618,8 @@ mod tests {
         for bytes in [&b"GET / HTTP/1.1\r\n"[..], &[0xc1], &[0xdb, 0xff, 0xff, 0xff, 0xff], &[0x93, 1, 2, 3]] {
             let mut session = handshake_done();
             session.receive(bytes);
-            assert!(session.next(Time::ZERO).is_none());
+            let request = session.next(Time::ZERO);
+            assert!(request.is_none(), "{request:?}");
             drop(take_output(&mut session));
             assert!(session.is_finished(), "{bytes:?}");
         }

@@ -229,7 +229,8 @@ mod tests {
         assert_eq!(start.height, 1e-5);
         assert_eq!(start.adjustment, 0.0);
         assert_eq!(start.vec, [0.0; DIMENSIONS]);
-        assert!((start.distance(&start) - 2e-5).abs() < 1e-12);
+        let deviation = (start.distance(&start) - 2e-5).abs();
+        assert!(deviation < 1e-12, "{deviation}");
     }
 
     #[test]
@@ -238,9 +239,11 @@ mod tests {
         let mut other = Coordinate::default();
         one.vec[0] = 0.1;
         one.adjustment = 0.01;
-        assert!((one.distance(&other) - 0.110_02).abs() < 1e-9);
+        let deviation = (one.distance(&other) - 0.110_02).abs();
+        assert!(deviation < 1e-9, "{deviation}");
         other.adjustment = -1.0;
-        assert!((one.distance(&other) - 0.100_02).abs() < 1e-9);
+        let deviation = (one.distance(&other) - 0.100_02).abs();
+        assert!(deviation < 1e-9, "{deviation}");
     }
 
     #[test]

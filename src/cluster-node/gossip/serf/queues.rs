@@ -90,6 +90,6 @@ mod tests {
     fn a_queue_is_bounded() {
         let mut queues = Queues::new(4);
         (0..3 * HARD_QUEUE_LIMIT).for_each(|_| assert!(push(&mut queues.events, vec![0]).is_some()));
-        assert!(queues.len() <= HARD_QUEUE_LIMIT);
+        assert!(queues.len() <= HARD_QUEUE_LIMIT, "{}", queues.len());
     }
 }

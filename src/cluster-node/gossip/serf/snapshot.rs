@@ -318,7 +318,7 @@ mod tests {
         assert_eq!(state.alive.len(), 1);
         assert_eq!(state.clock, 5);
         assert_eq!(state.event_clock, 3);
-        assert!(whole.len() < 120);
+        assert!(whole.len() < 120, "{}", whole.len());
     }
 
     #[test]

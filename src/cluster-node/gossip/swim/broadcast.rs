@@ -231,7 +231,8 @@ mod tests {
         }
         assert!(!queue.holds(ticket));
         assert!(queue.is_empty());
-        assert!(queue.take(2, 100, 3).is_empty());
+        let taken = queue.take(2, 100, 3);
+        assert!(taken.is_empty(), "{taken:?}");
     }
 
     #[test]
@@ -254,8 +255,10 @@ mod tests {
         assert_eq!(text(queue.take(2, 6, 9)), ["1234"]);
         assert_eq!(text(queue.take(2, 11, 9)), ["12345678"]);
         assert_eq!(text(queue.take(2, 11, 9)), ["123", "1234"]);
-        assert!(queue.take(2, 2, 9).is_empty());
-        assert!(queue.take(2, 0, 9).is_empty());
+        let taken = queue.take(2, 2, 9);
+        assert!(taken.is_empty(), "{taken:?}");
+        let taken = queue.take(2, 0, 9);
+        assert!(taken.is_empty(), "{taken:?}");
         assert_eq!(queue.len(), 3);
     }
 

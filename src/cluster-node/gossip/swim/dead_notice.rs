@@ -267,7 +267,8 @@ mod tests {
         });
 
         let [ping, dead_notice] = &ping.expect("a ping")[..] else { panic!("two parts") };
-        assert!(matches!(Message::decode(ping), Ok(Message::Ping(Ping { .. }))));
+        let decoded = Message::decode(ping);
+        assert!(matches!(decoded, Ok(Message::Ping(Ping { .. }))), "{decoded:?}");
         assert_eq!(Message::decode(dead_notice), Ok(dead("b", 1, "me")));
     }
 
@@ -342,7 +343,8 @@ mod tests {
         fixture.reset();
         let source = Some(PingSource { addr: alive("b", 1).addr, port: 0, node: "b".into() });
         fixture.receive_from(address_of("b"), Message::Ping(Ping { seq: 1, node: "me".into(), source }));
-        assert!(fixture.sent().contains(&(address_of("b"), vec![dead("b", 3, "me")])));
+        let messages = fixture.sent();
+        assert!(messages.contains(&(address_of("b"), vec![dead("b", 3, "me")])), "{messages:?}");
 
         fixture.receive(Message::Alive(alive("b", 4)));
         assert_eq!(fixture.state("b"), Some((State::Alive, 4)));

@@ -170,7 +170,7 @@ mod tests {
             if sent.is_empty() {
                 break;
             }
-            assert!(sent.len() <= LAN.gossip_nodes);
+            assert!(sent.len() <= LAN.gossip_nodes, "{}", sent.len());
             times += sent.len();
         }
 
@@ -207,7 +207,8 @@ mod tests {
         let detour = SocketAddr::new([10, 42, 0, 2].into(), address_of("b").port());
         fixture.swim.set_detours(crate::Detours([("b".into(), detour.ip())].into()));
         fixture.receive(Message::Alive(alive("b", 2)));
-        assert!(matches!(&gossip(&mut fixture)[..], [Action::Send { to, .. }] if *to == detour));
+        let actions = gossip(&mut fixture);
+        assert!(matches!(&actions[..], [Action::Send { to, .. }] if *to == detour), "{actions:?}");
         assert_eq!(fixture.swim.route_to(Some(&"b".into()), address_of("b")), detour);
         // Another node has the same address, or the same name.
         assert_eq!(fixture.swim.route_to(Some(&"c".into()), address_of("b")), address_of("b"));

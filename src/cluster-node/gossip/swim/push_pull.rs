@@ -161,7 +161,8 @@ mod tests {
         let states = ["b", "c", "d", "e", "f", "g", "h"].map(|name| fixture.state(name).map(|(state, _)| state));
         let [suspected, left, live] = [State::Suspect, State::Left, State::Alive].map(Some);
         assert_eq!(states, [suspected, suspected, left, live, live, None, None]);
-        assert!(fixture.queued().contains(&suspect("b", 1, "me")));
+        let messages = fixture.queued();
+        assert!(messages.contains(&suspect("b", 1, "me")), "{messages:?}");
         assert_eq!(fixture.delegate.merged, [(vec![2, 9], true)]);
     }
 
@@ -223,7 +224,7 @@ mod tests {
             )
             .collect();
 
-        assert!(exchanges.len() >= 4);
+        assert!(exchanges.len() >= 4, "{}", exchanges.len());
         for (_, to, node) in &exchanges {
             assert_eq!(*to, address_of("b"));
             assert_eq!(**node, "b".into());

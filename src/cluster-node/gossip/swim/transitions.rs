@@ -534,7 +534,8 @@ mod tests {
         let mut fixture = Fixture::among(&["b"]);
         fixture.receive(Message::Alive(Alive { vsn: Vec::new(), ..alive("c", 1) }));
         assert_eq!(fixture.state("c"), None);
-        assert!(matches!(fixture.warnings()[..], [Warning::Unusable { .. }]));
+        let warnings = fixture.warnings();
+        assert!(matches!(warnings[..], [Warning::Unusable { .. }]), "{warnings:?}");
 
         // The versions of a known member stay.
         fixture.receive(Message::Alive(Alive { vsn: Vec::new(), ..alive("b", 2) }));
@@ -684,7 +685,8 @@ mod tests {
         fixture.now = before + Duration::from_millis(1);
         fixture.handle(Event::Tick);
         assert_eq!(fixture.state("b"), Some((State::Dead, 2)));
-        assert!(fixture.queued().contains(&dead("b", 2, "me")));
+        let messages = fixture.queued();
+        assert!(messages.contains(&dead("b", 2, "me")), "{messages:?}");
         assert_eq!(fixture.notices(), [("failed", "b".into())]);
     }
 

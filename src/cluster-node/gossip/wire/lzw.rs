@@ -114,7 +114,8 @@ mod tests {
         assert!(bomb.len() < 8_000, "{}", bomb.len());
         assert!(decompressed(&bomb, 65_535).is_err());
         assert!(decompressed(&compressed_body(b"ab"), 1).is_err());
-        assert!(decompressed(&compressed_body(b"ab"), 2).is_ok());
+        let result = decompressed(&compressed_body(b"ab"), 2);
+        assert!(result.is_ok(), "{result:?}");
     }
 
     #[test]

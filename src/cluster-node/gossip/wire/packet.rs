@@ -268,7 +268,8 @@ mod tests {
         assert_eq!(packets.iter().map(|packet| packet[1]).collect::<Vec<_>>(), [127, 127, 46]);
         let seen = packets.iter().flat_map(|packet| seqs(&decode(packet, &PLAIN).unwrap()));
         assert_eq!(seen.collect::<Vec<_>>(), (0..300).collect::<Vec<_>>());
-        assert!(encode(&[Vec::new()], None, &PLAIN, &mut SplitMix64(1)).is_empty());
+        let observed = encode(&[Vec::new()], None, &PLAIN, &mut SplitMix64(1));
+        assert!(observed.is_empty(), "{observed:?}");
         let long = [vec![kind::USER; 70_000], nacks(1).remove(0)];
         assert_eq!(encode(&long, None, &PLAIN, &mut SplitMix64(1)).len(), 2);
     }

@@ -95,12 +95,14 @@ fn chores(addons: &Addons, nodes: Vec<Node>, pods: Vec<Pod>) -> Vec<String> {
 #[test]
 fn a_second_replica_needs_a_second_node_that_can_run_it() {
     assert_eq!(chores(&bundled(), nodes("ab"), Vec::new()), [DOUBLE_COREDNS, DOUBLE_TRAEFIK]);
-    assert!(chores(&doubled(), nodes("ab"), Vec::new()).is_empty());
+    let planned = chores(&doubled(), nodes("ab"), Vec::new());
+    assert!(planned.is_empty(), "{planned:?}");
 
     let mut old = nodes("ab");
     old[1].status.node_info.kubelet_version = "v1.25.16+k3s4".to_owned();
     for nodes in [nodes("a"), nodes("az"), tainted("gpu"), old] {
-        assert!(chores(&bundled(), nodes, Vec::new()).is_empty());
+        let planned = chores(&bundled(), nodes, Vec::new());
+        assert!(planned.is_empty(), "{planned:?}");
     }
 }
 
@@ -111,7 +113,8 @@ fn only_a_node_that_is_gone_for_good_takes_the_second_replica_away() {
         assert_eq!(chores(&doubled(), nodes, Vec::new()), expected);
     }
     for nodes in [nodes("az"), tainted("node.kubernetes.io/unschedulable")] {
-        assert!(chores(&doubled(), nodes, replicas(COREDNS, "aa")).is_empty());
+        let planned = chores(&doubled(), nodes, replicas(COREDNS, "aa"));
+        assert!(planned.is_empty(), "{planned:?}");
     }
 }
 
@@ -169,7 +172,8 @@ fn our_values_for_traefik_are_removed_if_the_owner_adds_values_or_disables_it() 
     for manager in ["kubectl-client-side-apply", "deploy@a"] {
         let mut addons = doubled();
         write(&mut addons.configs[0].metadata, manager, &json!({"f:values": {}}));
-        assert!(chores(&addons, nodes("ab"), Vec::new()).concat().ends_with("removing those of node-agent"));
+        let text = chores(&addons, nodes("ab"), Vec::new()).concat();
+        assert!(text.ends_with("removing those of node-agent"), "{text}");
     }
 
     let disabled = Addons { configs: doubled().configs, ..Addons::default() };
@@ -210,7 +214,8 @@ fn replicas_on_one_node_are_separated_while_both_serve() {
     for change in changes {
         let mut pods = replicas(COREDNS, "aa");
         change(&mut pods);
-        assert!(chores(&doubled(), nodes("ab"), pods).is_empty());
+        let planned = chores(&doubled(), nodes("ab"), pods);
+        assert!(planned.is_empty(), "{planned:?}");
     }
 }
 

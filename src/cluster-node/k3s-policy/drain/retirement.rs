@@ -105,7 +105,7 @@ mod tests {
         let finalizers = ["wrangler.cattle.io/node", "wrangler.cattle.io/managed-etcd-controller", "example.com/disks"];
         let node = from_value(json!({"metadata": {"name": "a", "finalizers": finalizers}})).unwrap();
         let [secret, patch] = finalize(&node);
-        assert!(secret.path.ends_with("/secrets/a.node-password.k3s"));
+        assert!(secret.path.ends_with("/secrets/a.node-password.k3s"), "{}", secret.path);
         assert_eq!(patch.body.unwrap()["metadata"]["finalizers"], json!(["example.com/disks"]));
     }
 }

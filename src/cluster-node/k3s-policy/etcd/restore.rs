@@ -434,7 +434,8 @@ mod tests {
 
         for mark in [done(first.0), pending(1), Mark { before: None, ..done(2) }] {
             assert_eq!(Mark::parse(&mark.tag()), Some(mark));
-            assert!(mark.tag().len() < 32);
+            let length = mark.tag().len();
+            assert!(length < 32, "{length}");
         }
 
         for tag in ["", "1", "1.2", "x..", "1.x.", "ffffffffffffffff.1.1"] {
@@ -470,7 +471,8 @@ mod tests {
     fn of_two_restores_the_earlier_one_yields() {
         let step = |own, other| View { intent: Some(intent(own)), ..view(&[Some(pending(other))]) }.step();
         assert_eq!(step(5, 6), Step::GiveUp("node1 has begun a later restore".into()));
-        assert!(matches!(step(6, 5), Step::SetAside(_)));
+        let found = step(6, 5);
+        assert!(matches!(found, Step::SetAside(_)), "{found:?}");
     }
 
     #[test]
@@ -489,9 +491,11 @@ mod tests {
 
         // After a power cut the old etcd stays stopped, and an earlier restore is not followed.
         own.servers.pop();
-        assert!(matches!(own.step(), Step::Hold(_)));
+        let found = own.step();
+        assert!(matches!(found, Step::Hold(_)), "{found:?}");
         assert!(own.warning().is_some());
-        assert!(matches!(View { intent: Some(intent(6)), ..own }.step(), Step::SetAside(_)));
+        let found = View { intent: Some(intent(6)), ..own }.step();
+        assert!(matches!(found, Step::SetAside(_)), "{found:?}");
     }
 
     #[test]

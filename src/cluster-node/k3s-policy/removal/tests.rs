@@ -279,14 +279,15 @@ fn removals_complete_and_keep_the_quorum_through_crashes_and_partitions() {
         removed_servers += (world.servers - world.etcd.len()) as u64;
     }
 
-    assert!(removed_servers > runs / 2);
+    assert!(removed_servers > runs / 2, "{removed_servers}");
 }
 
 #[test]
 fn a_dead_server_leaves_before_a_living_one() {
     let mut world = World::new(3);
     world.machines[2].is_on = false;
-    assert!(matches!(world.admit(0, 1), Err(Refusal::Quorum(_))));
+    let result = world.admit(0, 1);
+    assert!(matches!(result, Err(Refusal::Quorum(_))), "{result:?}");
 
     world.store(world.admit(0, 2).unwrap());
     world.store(world.admit(0, 1).unwrap());

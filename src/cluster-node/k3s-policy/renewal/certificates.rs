@@ -372,20 +372,21 @@ IRmYdOmNuDUFWQnrmfWjzQqj5O/1hCJSi7wO";
              running; to renew it now: 'initctl restart k3s'"
         );
 
-        assert!(on(1305, false).contains("in 60 days; a restart of k3s is due: "));
-        assert!(on(1366, true).contains("a expired 24 h ago; a restart of k3s has not renewed it yet: "));
-        assert!(on(997, false).starts_with("the k3s certificate a is not valid for another 3 days; check the clocks"));
+        let text = on(1305, false);
+        assert!(text.contains("in 60 days; a restart of k3s is due: "), "{text}");
+        let text = on(1366, true);
+        assert!(text.contains("a expired 24 h ago; a restart of k3s has not renewed it yet: "), "{text}");
+        let text = on(997, false);
+        assert!(text.starts_with("the k3s certificate a is not valid for another 3 days; check the clocks"), "{text}");
     }
 
     #[test]
     fn a_ca_is_only_a_warning() {
         let node = Certificates { leaves: Vec::new(), authorities: vec![Certificate { file: "ca", validity: YEAR }] };
-        assert!(node.findings(midnight(1100), false).is_empty());
-        assert!(
-            node.findings(midnight(1200), false)[0]
-                .to_string()
-                .starts_with("the k3s CA certificate ca expires in 165 days; ")
-        );
+        let findings = node.findings(midnight(1100), false);
+        assert!(findings.is_empty(), "{findings:?}");
+        let text = node.findings(midnight(1200), false)[0].to_string();
+        assert!(text.starts_with("the k3s CA certificate ca expires in 165 days; "), "{text}");
         assert_eq!(node.oldest(midnight(1400)), None);
     }
 }

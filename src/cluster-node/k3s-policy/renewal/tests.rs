@@ -217,11 +217,14 @@ fn an_agent_restarts_while_a_server_answers_or_after_the_expiry() {
 
     assert_eq!(step(304, None, refused()), Step::Idle);
     assert_eq!(step(360, None, refused()), Step::Wait(Obstacle::NoAnswer("refused".into())));
-    assert!(matches!(step(305, None, Ok(Cluster::default())), Step::Restart { lock: None, .. }));
-    assert!(matches!(step(365, None, refused()), Step::Restart { lock: None, .. }));
+    let found = step(305, None, Ok(Cluster::default()));
+    assert!(matches!(found, Step::Restart { lock: None, .. }), "{found:?}");
+    let found = step(365, None, refused());
+    assert!(matches!(found, Step::Restart { lock: None, .. }), "{found:?}");
 
     // The clock was ten years ahead at the last attempt.
     let issue_time = UnixTime::from_secs(ISSUED);
     let future = Attempt { at: issue_time + DAY * 3650, expiry: issue_time + DAY * 365, count: 1 };
-    assert!(matches!(step(305, Some(future), Ok(Cluster::default())), Step::Restart { .. }));
+    let found = step(305, Some(future), Ok(Cluster::default()));
+    assert!(matches!(found, Step::Restart { .. }), "{found:?}");
 }

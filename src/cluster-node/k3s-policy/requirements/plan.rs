@@ -615,7 +615,8 @@ mod tests {
             let findings = hosts.iter().flat_map(|facts| plan(&Facts { kind, ..facts.clone() }, &Failures::new()));
             findings.filter_map(|finding| finding.remedy).collect::<Vec<_>>().join("\n")
         };
-        assert!(remedies(NodeKind::Container).matches("the container").count() > 40);
+        let count = remedies(NodeKind::Container).matches("the container").count();
+        assert!(count > 40, "{count}");
         for (kind, expected, foreign) in [
             (NodeKind::Lab, "images/lab.sh up --internet", &["the container", "config edit"][..]),
             (NodeKind::Appliance, "network: {dns:", &["the container", "lab.sh", "NODE_", "the host", "as root"]),

@@ -178,6 +178,7 @@ mod tests {
             chosen("10.42.0.0/16", Some("10.43.0.0/16"), None),
             "cluster-cidr: 10.43.0.0/16 overlaps service-cidr, 10.43.0.0/16"
         );
-        assert!(chosen("10.42.0.0/16", Some("ten"), None).starts_with("cluster-cidr: \"ten\" is not an IPv4 network"));
+        let text = chosen("10.42.0.0/16", Some("ten"), None);
+        assert!(text.starts_with("cluster-cidr: \"ten\" is not an IPv4 network"), "{text}");
     }
 }

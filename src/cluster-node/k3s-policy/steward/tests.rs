@@ -97,7 +97,8 @@ fn a_pod_is_replaced_when_gossip_and_kubernetes_have_lost_its_node() {
     assert_eq!(tick(steward, 630, "ac", view("b", &pods[1..])).unwrap(), "");
 
     let owners = "default-unreachable-toleration-seconds=300";
-    assert!(steward.look(Duration::from_secs(630), view("b", &pods), STARTED, owners, &FakeApi).is_empty());
+    let planned = steward.look(Duration::from_secs(630), view("b", &pods), STARTED, owners, &FakeApi);
+    assert!(planned.is_empty(), "{planned:?}");
     assert_eq!(tick(steward, 1000, "ac", view("b", &pods[1..])), None);
 }
 
@@ -174,7 +175,7 @@ fn a_pod_with_data_or_its_own_toleration_is_not_replaced() {
 #[test]
 fn a_pod_with_a_writable_volume_of_any_type_is_not_replaced() {
     let writes = json!({"volumeMounts": [{"name": "v"}]});
-    for (kind, source, container, expected) in [
+    let cases = [
         ("persistentVolumeClaim", json!({"claimName": "c"}), &writes, ""),
         ("persistentVolumeClaim", json!({"claimName": "c"}), &json!({"volumeDevices": [{"name": "v"}]}), ""),
         ("nfs", json!({"server": "nas", "path": "/"}), &writes, ""),
@@ -186,7 +187,9 @@ fn a_pod_with_a_writable_volume_of_any_type_is_not_replaced() {
         ("nfs", json!({}), &json!({"volumeMounts": [{"name": "v", "readOnly": true}]}), "w1"),
         ("configMap", json!({"name": "c", "defaultMode": 420}), &writes, "w1"),
         ("emptyDir", json!({}), &writes, "w1"),
-    ] {
+    ];
+
+    for (kind, source, container, expected) in cases {
         let mut pod = pod("w1", "b", BEFORE);
         pod.spec.volumes = from_value(json!([{"name": "v", kind: source}])).unwrap();
         pod.spec.containers = from_value(json!([container])).unwrap();

@@ -164,7 +164,8 @@ mod tests {
         let first = boot("a", 50);
         let drain = [("evicted", Cause::GracePeriod), ("db", Cause::CutShort), ("web", Cause::CutShort)];
         record.set_shutdown(&first, at(1000), kills(&drain));
-        assert!(named(&record, &first, 1000).is_empty());
+        let names = named(&record, &first, 1000);
+        assert!(names.is_empty(), "{names:?}");
         assert_eq!(named(&record, &boot("b", 5), 2000), ["evicted", "db, web"]);
 
         record.set_shutdown(&first, at(1001), kills(&[("db", Cause::CutShort)]));
@@ -188,9 +189,11 @@ mod tests {
         record.set_shutdown(&boot("b", 60), at(later + 60), Kills::new());
 
         assert_eq!(named(&record, &boot("b", LISTED_SECS), 0), ["db"]);
-        assert!(named(&record, &boot("b", LISTED_SECS + 1), later).is_empty());
+        let names = named(&record, &boot("b", LISTED_SECS + 1), later);
+        assert!(names.is_empty(), "{names:?}");
         assert_eq!(named(&record, &boot("c", 5), later + LISTED_SECS), ["db"]);
-        assert!(named(&record, &boot("c", 5), later + LISTED_SECS + 1).is_empty());
+        let names = named(&record, &boot("c", 5), later + LISTED_SECS + 1);
+        assert!(names.is_empty(), "{names:?}");
     }
 
     #[test]

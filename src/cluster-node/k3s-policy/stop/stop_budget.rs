@@ -179,7 +179,8 @@ mod tests {
     fn only_the_pods_that_need_more_are_named() {
         let pods = BTreeMap::from([("d/web", 30), ("d/db", 120)].map(|(pod, s)| (pod.into(), Duration::from_secs(s))));
         let text = |limit| ContainerLimit(Duration::from_secs(limit)).finding(&pods).map(|finding| finding.text);
-        assert!(text(41).unwrap().ends_with("about 41 s, which is less than the grace period of d/db (120 s)"));
+        let shown = text(41).unwrap();
+        assert!(shown.ends_with("about 41 s, which is less than the grace period of d/db (120 s)"), "{shown:?}");
         assert_eq!(text(120), None);
     }
 }

@@ -298,8 +298,10 @@ mod tests {
 
         assert_eq!(fault(Checksum([0; 32]), None, Ok(0)), Fault::WrongContent(page));
         assert_eq!(fault(page, None, Err("cut".into())), Fault::Unavailable("cut".into()));
-        assert!(matches!(fault(page, None, Ok(0)), Fault::Unusable(cause) if cause.contains("no program")));
-        assert!(matches!(fault(page, Some(1 << 60), Ok(0)), Fault::Unwritable(cause) if cause.contains("/var lacks")));
+        let found = fault(page, None, Ok(0));
+        assert!(matches!(&found, Fault::Unusable(cause) if cause.contains("no program")), "{found:?}");
+        let found = fault(page, Some(1 << 60), Ok(0));
+        assert!(matches!(&found, Fault::Unwritable(cause) if cause.contains("/var lacks")), "{found:?}");
     }
 
     #[test]

@@ -173,7 +173,8 @@ mod tests {
             vec![Missing { name, node_id, last_seen: None, left: false, is_left_out: false, addresses: Vec::new() }];
         assert!(last_finding(&document, &Kind::Missing).is_some());
         document.membership.standing = Standing::Superseded { says: "node1".to_owned() };
-        assert!(last_finding(&document, &Kind::Missing).is_none());
+        let found = last_finding(&document, &Kind::Missing);
+        assert!(found.is_none(), "{found:?}");
     }
 
     #[test]

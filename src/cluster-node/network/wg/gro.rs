@@ -426,6 +426,7 @@ mod tests {
         // A segment size of zero.
         let mut empty = passed.clone();
         empty[4..6].fill(0);
-        assert!(packets(&empty).is_empty());
+        let seen = packets(&empty);
+        assert!(seen.is_empty(), "{seen:?}");
     }
 }

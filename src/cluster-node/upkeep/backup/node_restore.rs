@@ -448,7 +448,8 @@ mod tests {
         assert!(question.contains("--from fresh ("), "{question}");
         assert_eq!([1, 3, 20].map(|day| day_of(&story, at(day)).unwrap()), [1, 1, 4]);
         assert!(day_of(&story, at(4)).is_err());
-        assert!(day_of(&story, at(0)).unwrap_err().to_string().contains("name a later time"));
+        let message = day_of(&story, at(0)).unwrap_err().to_string();
+        assert!(message.contains("name a later time"), "{message}");
 
         story.run("old", 5, &[(ETCD, Kind::Complete)]);
         assert!(day_of(&story, at(20)).is_err());

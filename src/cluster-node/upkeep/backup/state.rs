@@ -477,22 +477,26 @@ mod tests {
     fn a_killed_run_is_a_finding_until_one_succeeds() {
         let mut state = succeeded();
         state.begin(NIGHT);
-        assert!(keys(&state, &nightly(), NIGHT, true).is_empty());
+        let seen = keys(&state, &nightly(), NIGHT, true);
+        assert!(seen.is_empty(), "{seen:?}");
         assert_eq!(keys(&state, &nightly(), NIGHT, false), ["run"]);
 
         state.begin(NIGHT);
         assert_eq!(keys(&state, &nightly(), NIGHT, true), ["run"]);
         state.end(NIGHT, Ok(Vec::new()));
-        assert!(keys(&state, &nightly(), NIGHT, false).is_empty());
+        let seen = keys(&state, &nightly(), NIGHT, false);
+        assert!(seen.is_empty(), "{seen:?}");
     }
 
     #[test]
     fn a_backup_is_old_after_two_days_unless_the_schedule_is_slower() {
-        assert!(keys(&succeeded(), &nightly(), NIGHT + 2 * DAY, false).is_empty());
+        let seen = keys(&succeeded(), &nightly(), NIGHT + 2 * DAY, false);
+        assert!(seen.is_empty(), "{seen:?}");
         assert_eq!(keys(&succeeded(), &nightly(), NIGHT + 3 * DAY, false), ["age"]);
 
         let monthly = at("0 2 1 * *");
-        assert!(keys(&succeeded(), &monthly, NIGHT + 15 * DAY, false).is_empty());
+        let seen = keys(&succeeded(), &monthly, NIGHT + 15 * DAY, false);
+        assert!(seen.is_empty(), "{seen:?}");
         assert_eq!(keys(&succeeded(), &monthly, NIGHT + 25 * DAY, false), ["age"]);
     }
 
@@ -549,8 +553,10 @@ mod tests {
             keys(&state, &nightly(), NIGHT + DAY * days, false)
         };
 
-        assert!(keys_after(0).is_empty());
-        assert!(keys_after(1).is_empty());
+        let seen = keys_after(0);
+        assert!(seen.is_empty(), "{seen:?}");
+        let seen = keys_after(1);
+        assert!(seen.is_empty(), "{seen:?}");
         assert_eq!(keys_after(2), ["retention"]);
     }
 

@@ -287,8 +287,11 @@ mod tests {
             releases().end_of_patches(version(running).unwrap(), is_listed).map(|finding| finding.to_string())
         };
         assert_eq!([advice("34.1", true), advice("37.0", true)], [None, None]);
-        assert!(advice("33.9", true).unwrap().contains("set k3s_version to 1.34"));
-        assert!(advice("33.9", false).unwrap().contains("the newest 1.34"));
-        assert!(advice("32.9", true).unwrap().contains("the newest 1.33"));
+        let text = advice("33.9", true).unwrap();
+        assert!(text.contains("set k3s_version to 1.34"), "{text:?}");
+        let text = advice("33.9", false).unwrap();
+        assert!(text.contains("the newest 1.34"), "{text:?}");
+        let text = advice("32.9", true).unwrap();
+        assert!(text.contains("the newest 1.33"), "{text:?}");
     }
 }

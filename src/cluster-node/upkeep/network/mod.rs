@@ -130,7 +130,8 @@ mod tests {
         );
         assert_eq!(converge(&mut state), ["set the address 10.7.0.5/24 on eth1"]);
         assert_eq!(state.resolv_conf(), "nameserver 10.7.0.1\nsearch a.example\n");
-        assert!(state.time_servers().is_empty());
+        let servers = state.time_servers();
+        assert!(servers.is_empty(), "{servers:?}");
     }
 
     #[test]
@@ -138,7 +139,8 @@ mod tests {
         let mut state =
             leased("{}", "ip=10.7.0.5;staticroutes=10.42.128.0/17 10.7.0.1 10.42.0.0/16 10.7.0.1 10.0.0.0/8 10.7.0.1");
         assert_eq!(converge(&mut state)[1..], ["set the route to 10.0.0.0/8 over 10.7.0.1 on eth1"]);
-        assert!(state.problems()[0].to_string().contains("a route to 10.42.128.0/17, which is ignored"));
+        let text = state.problems()[0].to_string();
+        assert!(text.contains("a route to 10.42.128.0/17, which is ignored"), "{text}");
     }
 
     #[test]

@@ -153,7 +153,8 @@ mod tests {
 
         let stored = with_appended_keys(&content, &two).unwrap();
         assert!(stored.starts_with(&file("# a note")));
-        assert!(String::from_utf8_lossy(&stored).contains(&format!("- {SSH_KEY} a\n")));
+        let text = String::from_utf8_lossy(&stored);
+        assert!(text.contains(&format!("- {SSH_KEY} a\n")), "{text}");
         assert_eq!(of_logins(&NodeYaml::parse(&stored), &two, "web:x:1"), []);
 
         assert_eq!(with_appended_keys(&content, &one), None);

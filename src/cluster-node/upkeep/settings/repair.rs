@@ -114,10 +114,14 @@ mod tests {
         let strangers = format!("cluster: {{auth_key: {OTHER_KEY}}}").into_bytes();
 
         assert_eq!(machine.accepts("pc1", &file("")), Ok(()));
-        assert!(machine.accepts("pc2", &file("")).unwrap_err().to_string().ends_with("repair-PC1.yaml"));
-        assert!(machine.accepts("pc1", &file("logn:")).unwrap_err().to_string().starts_with("line 3: logn: "));
-        assert!(machine.accepts("pc1", b"").unwrap_err().to_string().contains("no auth_key"));
-        assert!(machine.accepts("pc1", &strangers).unwrap_err().to_string().starts_with("its auth_key is not"));
+        let message = machine.accepts("pc2", &file("")).unwrap_err().to_string();
+        assert!(message.ends_with("repair-PC1.yaml"), "{message}");
+        let message = machine.accepts("pc1", &file("logn:")).unwrap_err().to_string();
+        assert!(message.starts_with("line 3: logn: "), "{message}");
+        let message = machine.accepts("pc1", b"").unwrap_err().to_string();
+        assert!(message.contains("no auth_key"), "{message}");
+        let message = machine.accepts("pc1", &strangers).unwrap_err().to_string();
+        assert!(message.starts_with("its auth_key is not"), "{message}");
 
         machine.keys.clear();
         assert_eq!(machine.accepts("pc1", &strangers), Ok(()));

@@ -187,10 +187,13 @@ mod tests {
     fn the_finding_names_the_revoked_access_that_the_last_good_file_still_grants() {
         let login = format!("login: {{ssh_authorized_keys: {SSH_KEY}}}");
         let text = |own: &[u8]| choose(Ok(own), Some(&file(&login)), false).problem.unwrap().to_string();
-        assert!(text(&file("rols:")).contains("is used, with its former logins, until"));
-        assert!(text(&file(&format!("rols:\n{login}"))).contains("is used until"));
+        let shown = text(&file("rols:"));
+        assert!(shown.contains("is used, with its former logins, until"), "{shown}");
+        let shown = text(&file(&format!("rols:\n{login}")));
+        assert!(shown.contains("is used until"), "{shown}");
         let rekeyed = format!("cluster: {{auth_key: {OTHER_KEY}}}\nrols:\n{login}");
-        assert!(text(rekeyed.as_bytes()).contains("is used, with its former cluster key, until"));
+        let shown = text(rekeyed.as_bytes());
+        assert!(shown.contains("is used, with its former cluster key, until"), "{shown}");
     }
 
     #[test]

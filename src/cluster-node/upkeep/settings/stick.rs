@@ -164,12 +164,8 @@ mod tests {
         unnamed.learn(&NodeYaml::parse(&file("")).config);
 
         assert_eq!(accepts_correction(&unnamed, &file("gpu: true")), Ok(()));
-        assert!(
-            accepts_correction(&machine, &file("gpu: true"))
-                .unwrap_err()
-                .to_string()
-                .contains("it lacks node_name: pc1")
-        );
+        let message = accepts_correction(&machine, &file("gpu: true")).unwrap_err().to_string();
+        assert!(message.contains("it lacks node_name: pc1"), "{message}");
         assert_eq!(accepts_correction(&machine, &file("discovery: {node_name: PC1}")), Ok(()));
         for (content, cause) in [
             (file("discovery: {node_name: pc2}"), "its node_name is pc2"),

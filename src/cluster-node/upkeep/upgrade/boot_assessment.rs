@@ -207,7 +207,10 @@ mod tests {
 
         let own = Baseline::new("2".to_owned(), [Check::K3sSupply, unit("web"), unit("wg0")].into(), 1);
         let text = serde_json::to_string(&own).unwrap();
-        assert!(text.starts_with(r#"{"version":"2","units":["wg0"],"cards":1,"lacked_k3s":false,"wrong":null,"#));
+        assert!(
+            text.starts_with(r#"{"version":"2","units":["wg0"],"cards":1,"lacked_k3s":false,"wrong":null,"#),
+            "{text}"
+        );
         assert_eq!(read(&text), own);
     }
 
@@ -218,6 +221,7 @@ mod tests {
             read(r#"{"version": "1", "more": []}"#),
             Baseline { version: "1".to_owned(), ..Baseline::default() }
         );
-        assert!(Baseline::default().reason().contains("panic"));
+        let shown = Baseline::default().reason();
+        assert!(shown.contains("panic"), "{shown}");
     }
 }

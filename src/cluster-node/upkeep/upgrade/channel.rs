@@ -85,7 +85,8 @@ mod tests {
             assert_eq!(parse_index(&bytes).unwrap(), listings);
         }
 
-        assert!(parse_index(b"<html>").unwrap_err().to_string().starts_with("line 1 of channel.txt"));
+        let message = parse_index(b"<html>").unwrap_err().to_string();
+        assert!(message.starts_with("line 1 of channel.txt"), "{message}");
         assert_eq!(file_url("https://me:pw@host/a/?t=1/#x", "f"), "https://me:pw@host/a/f?t=1/");
     }
 }

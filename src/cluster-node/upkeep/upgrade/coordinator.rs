@@ -456,7 +456,8 @@ mod tests {
             }
 
             assert_eq!(rollout.seconds - began, minutes * 60);
-            assert!(rollout.failure().starts_with(&format!("a: after {minutes} min it does not answer")));
+            let message = rollout.failure();
+            assert!(message.starts_with(&format!("a: after {minutes} min it does not answer")), "{message}");
         }
     }
 

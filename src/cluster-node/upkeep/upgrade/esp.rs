@@ -394,7 +394,8 @@ mod tests {
 
         // The trial needs an entry to roll back to.
         let restored = EspAction::CreateEntry("loader/entries/clusteros-1.env".to_owned());
-        assert!(damaged(&["2"]).remove_leftovers(&version("1")).contains(&restored));
+        let actions = damaged(&["2"]).remove_leftovers(&version("1"));
+        assert!(actions.contains(&restored), "{actions:?}");
 
         // This image has booted from a stick.
         assert_eq!(damaged(&["1", "2"]).remove_leftovers(&version("0")), []);
@@ -434,6 +435,7 @@ mod tests {
         for (running, new, newest) in [("3", "3", "3"), ("1", "2", "3"), ("5", "4", "5")] {
             assert_eq!(esp.install(&version(running), &version(new)), Err(NotNewer(version(newest))));
         }
-        assert!(esp.install(&version("3"), &version("5")).is_ok());
+        let result = esp.install(&version("3"), &version("5"));
+        assert!(result.is_ok(), "{result:?}");
     }
 }

@@ -148,7 +148,8 @@ mod tests {
 
         ledger.begin(&"n".repeat(128), &version(9), UnixTime::MAX).may_stop_etcd = true;
         let report = Report { ledger: Some(ledger), version: Some(version(1).to_string()), ..Report::default() };
-        assert!(serde_json::to_vec(&report).unwrap().len() < 950);
+        let length = serde_json::to_vec(&report).unwrap().len();
+        assert!(length < 950, "{length}");
     }
 
     #[test]

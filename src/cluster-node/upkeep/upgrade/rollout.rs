@@ -771,7 +771,8 @@ mod tests {
 
         // No machine reboots while one without a file is not healthy.
         let all = members(&[("a", node("1")), ("p", Report { on_trial: true, ..arm("1") })]);
-        assert!(refusal(&all, &two()).starts_with("p: it is in a trial boot"));
+        let message = refusal(&all, &two());
+        assert!(message.starts_with("p: it is in a trial boot"), "{message:?}");
     }
 
     #[test]
@@ -852,8 +853,10 @@ mod tests {
         let upgraded = |name| only(name).map(|plan| (names(&plan).concat(), plan.own.is_some())).unwrap();
 
         assert_eq!(["a", "b", "c"].map(upgraded), [("".into(), true), ("b".into(), false), ("".into(), false)]);
-        assert!(only("d").unwrap_err().text.starts_with("--only d: gossip shows it as failed"));
-        assert!(only("e").unwrap_err().text.starts_with("--only e: there is no such node"));
+        let message = only("d").unwrap_err().text;
+        assert!(message.starts_with("--only d: gossip shows it as failed"), "{message:?}");
+        let message = only("e").unwrap_err().text;
+        assert!(message.starts_with("--only e: there is no such node"), "{message:?}");
     }
 
     #[test]
@@ -990,25 +993,31 @@ mod tests {
     fn a_report_shows_the_progress_of_the_install_and_of_the_reboot() {
         let at = |phase: Phase| Report { phase, ..node("1") };
         assert_eq!(at(Phase::Installed).installed(), Progress::Done);
-        assert!(matches!(at(Phase::Installing).installed(), Progress::Wait(_)));
-        assert!(matches!(at(Phase::Idle).installed(), Progress::Stop(_)));
+        let progress = at(Phase::Installing).installed();
+        assert!(matches!(progress, Progress::Wait(_)), "{progress:?}");
+        let progress = at(Phase::Idle).installed();
+        assert!(matches!(progress, Progress::Stop(_)), "{progress:?}");
         let refused = at(Phase::Refused("it is not signed".to_owned()));
         assert_eq!(
             [refused.installed(), refused.is_back("2")],
             [(); 2].map(|()| Progress::Stop("it is not signed".into()))
         );
 
-        assert!(matches!(at(Phase::Restarting).is_back("2"), Progress::Wait(_)));
-        assert!(matches!(Report { on_trial: true, ..node("2") }.is_back("2"), Progress::Wait(_)));
+        let progress = at(Phase::Restarting).is_back("2");
+        assert!(matches!(progress, Progress::Wait(_)), "{progress:?}");
+        let progress = Report { on_trial: true, ..node("2") }.is_back("2");
+        assert!(matches!(progress, Progress::Wait(_)), "{progress:?}");
         let alone = Report { problem: Some("no tunnel".to_owned()), ..node("2") };
         assert_eq!(alone.is_back("2"), Progress::Wait("no tunnel".to_owned()));
         assert_eq!(node("2").is_back("2"), Progress::Done);
 
         let mut back = Report::default();
         back.running(&"1".parse().unwrap(), Some(UpgradeStatus::RolledBack("2".to_owned(), "it stopped".to_owned())));
-        assert!(matches!(back.is_back("2"), Progress::Stop(why) if why.ends_with("; it stopped")));
+        let progress = back.is_back("2");
+        assert!(matches!(&progress, Progress::Stop(why) if why.ends_with("; it stopped")), "{progress:?}");
         // That was another upgrade.
-        assert!(matches!(back.is_back("3"), Progress::Wait(_)));
+        let progress = back.is_back("3");
+        assert!(matches!(progress, Progress::Wait(_)), "{progress:?}");
     }
 
     #[test]

@@ -125,7 +125,8 @@ mod tests {
             assert_eq!(trusted(&only).keys, TrustedKeys::parse(PUBLIC_KEY).unwrap().keys);
         }
 
-        assert!(trusted("only").require_any().unwrap_err().contains("'only' and no key"));
+        let message = trusted("only").require_any().unwrap_err();
+        assert!(message.contains("'only' and no key"), "{message:?}");
         assert!(TrustedKeys::parse("").unwrap().require_any().is_err());
         assert_eq!(image().require_any(), Ok(()));
     }
@@ -139,9 +140,8 @@ mod tests {
             );
         }
         assert!(TrustedKeys::parse("-----END PUBLIC KEY-----only").is_err());
-        assert!(
-            TrustedKeys::parse("-----BEGIN OPENSSH PRIVATE KEY-----").unwrap_err().to_string().contains("private key")
-        );
+        let message = TrustedKeys::parse("-----BEGIN OPENSSH PRIVATE KEY-----").unwrap_err().to_string();
+        assert!(message.contains("private key"), "{message}");
 
         assert_eq!(misnamed(["node.yaml", "._upgrade.pub", "upgrade.pub.old"]), None);
         assert_eq!(misnamed(["node.yaml", "Upgrade.pub.txt"]), Some("Upgrade.pub.txt"));

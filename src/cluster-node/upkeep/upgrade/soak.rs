@@ -314,8 +314,10 @@ mod tests {
         for fail in [in_trial as fn(&mut Soak), in_soak] {
             let mut soak = installed(None);
             fail(&mut soak);
-            assert!(matches!(standing(&soak, RETRY_DELAY - SECOND), Some(Standing::Suspended(_))));
-            assert!(matches!(standing(&soak, RETRY_DELAY), Some(Standing::Retry(_))));
+            let found = standing(&soak, RETRY_DELAY - SECOND);
+            assert!(matches!(found, Some(Standing::Suspended(_))), "{found:?}");
+            let found = standing(&soak, RETRY_DELAY);
+            assert!(matches!(found, Some(Standing::Retry(_))), "{found:?}");
             assert!(!soak.bars(), "{soak:?}");
             assert!(soak.remedy("pc1").contains("once more"), "{}", soak.remedy("pc1"));
 

@@ -191,10 +191,14 @@ ALb0DscN9WNJh1YRSigAk=
             assert_eq!(check(text, "content", PUBLIC_KEY), Ok(()));
         }
 
-        assert!(check(SIGNATURE, "other", PUBLIC_KEY).unwrap_err().to_string().contains("for another file"));
-        assert!(check(SIGNATURE, "content", &public(1)).unwrap_err().to_string().contains("not in upgrade.pub"));
-        assert!(check(FOR_GIT, "content", PUBLIC_KEY).unwrap_err().to_string().contains("another namespace"));
-        assert!(check(&SIGNATURE.repeat(2), "content", PUBLIC_KEY).unwrap_err().to_string().contains("there are two"));
+        let message = check(SIGNATURE, "other", PUBLIC_KEY).unwrap_err().to_string();
+        assert!(message.contains("for another file"), "{message}");
+        let message = check(SIGNATURE, "content", &public(1)).unwrap_err().to_string();
+        assert!(message.contains("not in upgrade.pub"), "{message}");
+        let message = check(FOR_GIT, "content", PUBLIC_KEY).unwrap_err().to_string();
+        assert!(message.contains("another namespace"), "{message}");
+        let message = check(&SIGNATURE.repeat(2), "content", PUBLIC_KEY).unwrap_err().to_string();
+        assert!(message.contains("there are two"), "{message}");
         assert!((0..SIGNATURE.len() - 1).all(|end| check(&SIGNATURE[..end], "content", PUBLIC_KEY).is_err()));
         assert_eq!([find(format!("image{SIGNATURE}").as_bytes()), find(b"image")], [Some(5), None]);
     }

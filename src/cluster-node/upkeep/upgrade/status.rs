@@ -104,6 +104,7 @@ mod tests {
             line(&["2", "3+0-3"]),
             "2 again, because 3 did not become good in three tries: when it was last seen, wg0 is failed"
         );
-        assert!(line(&["2", "4+0-3"]).contains("it stopped before its units started"));
+        let text = line(&["2", "4+0-3"]);
+        assert!(text.contains("it stopped before its units started"), "{text}");
     }
 }

@@ -140,7 +140,8 @@ mod tests {
         let warning = |text: &str, now| text.parse::<Version>().unwrap().age_warning(UnixTime::from_secs(now));
         for (version, built) in [("0.2.0-20270101.000000", 1_798_761_600), ("0.2.0-20280301.000000", 1_835_481_600)] {
             assert_eq!([0, built, built + 180 * 86_400].map(|now| warning(version, now)), [None, None, None]);
-            assert!(warning(version, built + 181 * 86_400).unwrap().contains(" 181 days old"));
+            let shown = warning(version, built + 181 * 86_400).unwrap();
+            assert!(shown.contains(" 181 days old"), "{shown:?}");
         }
         assert_eq!(warning("2", u64::MAX), None);
     }

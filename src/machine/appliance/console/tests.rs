@@ -170,8 +170,10 @@ fn the_log_and_the_serial_port_get_everything_unwrapped() {
 fn an_ipv6_address_is_shown_and_a_mesh_address_alone_counts_as_none() {
     let addresses = vec![address("wg0", "10.42.0.1", 16), address("eth0", "2001:db8::32", 64)];
     let facts = Facts { addresses, ..healthy() };
-    assert!(vga(&facts).contains("\neth0       2001:db8::32/64\n"));
-    assert!(vga(&Facts { addresses: vec![address("wg0", "10.42.0.1", 16)], ..healthy() }).contains("no address yet"));
+    let text = vga(&facts);
+    assert!(text.contains("\neth0       2001:db8::32/64\n"), "{text}");
+    let text = vga(&Facts { addresses: vec![address("wg0", "10.42.0.1", 16)], ..healthy() });
+    assert!(text.contains("no address yet"), "{text}");
 }
 
 #[test]

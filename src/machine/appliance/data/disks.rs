@@ -270,8 +270,10 @@ mod tests {
     fn only_a_recorded_format_is_begun_again() {
         let half = [Drive { bytes: Some(Bytes::ZerosAtStart), ..drive("sdb", "A", &[""]) }];
         assert_eq!(step(FORMAT, &half, None, true), "format sdb");
-        assert!(step(FORMAT, &half, None, false).contains("not empty"));
-        assert!(step("serial: A", &half, None, true).contains("has no file system"));
+        let text = step(FORMAT, &half, None, false);
+        assert!(text.contains("not empty"), "{text}");
+        let text = step("serial: A", &half, None, true);
+        assert!(text.contains("has no file system"), "{text}");
     }
 
     #[test]

@@ -231,7 +231,7 @@ fn only_a_user_that_may_become_root_gets_its_login() {
         ignored,
         ["seedfrom", "an SSH key", "the user ann", "the user bob", "the password", "runcmd in user-data"]
     );
-    assert!(!machine.ignored.contains("hunter2"));
+    assert!(!machine.ignored.contains("hunter2"), "{}", machine.ignored);
 }
 
 #[test]
@@ -402,7 +402,11 @@ fn the_network_is_merged_key_by_key() {
 
             // The route's next hop is not in the new network.
             assert_eq!(machine.boot([user, "", &one_card(1, 2), vendor]).network, with_card(1, 2, "mtu: 9000"));
-            assert!(machine.ignored.starts_with("routes of bc:24:11:00:00:01 in node.yaml is ignored"));
+            assert!(
+                machine.ignored.starts_with("routes of bc:24:11:00:00:01 in node.yaml is ignored"),
+                "{:?}",
+                machine.ignored
+            );
 
             if stored == TEMPLATE {
                 assert_eq!(machine.boot([user, "", &one_card(2, 1), vendor]).network, with_card(2, 1, more));

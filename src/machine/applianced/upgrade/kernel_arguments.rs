@@ -87,9 +87,11 @@ mod tests {
         let status = ApplianceStatus { disks: Some(Disks { boot, node, esp, config, data }), ..Default::default() };
         let boot = || stage(&paths, &status, &["nomodeset".to_owned()]);
 
-        assert!(boot().unwrap_err().to_string().starts_with("unable to write to the disk"));
+        let message = boot().unwrap_err().to_string();
+        assert!(message.starts_with("unable to write to the disk"), "{message}");
         fs::remove_dir(root.join(obstacle)).unwrap();
         assert_eq!(boot(), Ok(true));
-        assert!(boot().unwrap_err().to_string().starts_with("its trial boot has failed"));
+        let message = boot().unwrap_err().to_string();
+        assert!(message.starts_with("its trial boot has failed"), "{message}");
     }
 }

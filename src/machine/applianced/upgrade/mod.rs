@@ -201,9 +201,8 @@ mod tests {
         machine.esp().perform(&plan, None).unwrap();
         assert_eq!(machine.files(), ["2.efi", "4.efi", "clusteros-2.conf", "clusteros-4.conf"]);
 
-        assert!(
-            machine.install(&file("3", b""), &drop).unwrap_err().to_string().starts_with("it is 3, older than 4, ")
-        );
+        let message = machine.install(&file("3", b""), &drop).unwrap_err().to_string();
+        assert!(message.starts_with("it is 3, older than 4, "), "{message}");
     }
 
     #[test]
@@ -226,7 +225,8 @@ mod tests {
                     fs::write(images.join("4.initrd"), other).unwrap();
                 }
             };
-            assert!(machine.install(&bytes, &damage).unwrap_err().to_string().ends_with("this machine still boots 2"));
+            let message = machine.install(&bytes, &damage).unwrap_err().to_string();
+            assert!(message.ends_with("this machine still boots 2"), "{message}");
             assert_eq!(machine.files(), ["clusteros-2.env", "grub.cfg"]);
         }
 
@@ -240,7 +240,8 @@ mod tests {
     fn the_status_says_why_the_boot_loader_has_skipped_an_image() {
         let machine = Machine::new();
         let status_line = || {
-            assert!(command(&machine.paths, &["trial-boot"]).is_ok());
+            let result = command(&machine.paths, &["trial-boot"]);
+            assert!(result.is_ok(), "{result:?}");
             machine.status().unwrap().text(&"2".parse().unwrap())
         };
         let reboot = || appliance_status::update(&machine.paths, |status| status.upgrade = None).unwrap();
@@ -257,7 +258,8 @@ mod tests {
         machine.esp().perform(&plan, None).unwrap();
         fs::write(machine.root.path().join("esp/EFI/clusteros/4.efi"), "damaged").unwrap();
         reboot();
-        assert!(status_line().ends_with("skipped 4: its files do not load; install it again"));
+        let text = status_line();
+        assert!(text.ends_with("skipped 4: its files do not load; install it again"), "{text}");
         machine.install(&file("4", b"image"), &drop).unwrap();
         assert_eq!(machine.files(), ["2.efi", "4.efi", "clusteros-2.conf", "clusteros-4+3.conf"]);
         assert_eq!(status_line(), "2; the next start tries 4");
@@ -289,7 +291,8 @@ mod tests {
         let machine = Machine::new();
         machine.install(&file("4", b"image"), &drop).unwrap();
         for (version, status) in [("3", UpgradeStatus::Pending("4".to_owned())), ("4", UpgradeStatus::Good)] {
-            assert!(command(&machine.paths, &["upgrade", "discard", version]).is_ok());
+            let result = command(&machine.paths, &["upgrade", "discard", version]);
+            assert!(result.is_ok(), "{result:?}");
             assert_eq!(machine.status(), Some(status));
         }
         assert_eq!(machine.files(), ["2.efi", "clusteros-2.conf"]);
@@ -319,14 +322,16 @@ mod tests {
         // k3s has never run.
         assert_eq!(install("nothing"), Ok(()));
         write(machine.paths.k3s_address(), "10.42.0.1");
-        assert!(install("tools").unwrap_err().to_string().contains("as roles.capabilities.k3s_binary in node.yaml"));
+        let message = install("tools").unwrap_err().to_string();
+        assert!(message.contains("as roles.capabilities.k3s_binary in node.yaml"), "{message}");
         assert_eq!([install("program"), install("unknown")], [Ok(()), Ok(())]);
         assert!(!health::stored_baseline(&machine.paths).unwrap().lacked_k3s);
 
         let binary = format!("{{source: /k3s, sha256: {}}}", "a".repeat(64));
         write(machine.paths.node_yaml(), &format!("roles: {{k3s: true, capabilities: {{k3s_binary: {binary}}}}}"));
         assert_eq!(install("tools"), Ok(()));
-        assert!(install("nothing").unwrap_err().to_string().contains("--k3s-tools"));
+        let message = install("nothing").unwrap_err().to_string();
+        assert!(message.contains("--k3s-tools"), "{message}");
         write(machine.paths.node_yaml(), "roles: {k3s: false}");
         assert_eq!(install("nothing"), Ok(()));
 
@@ -390,13 +395,8 @@ mod tests {
         let bytes = file("4", b"image");
         let short = &bytes[..bytes.len() - 1];
         for changed in [short, &[short, b"!"].concat(), &[&bytes, &b"!"[..]].concat()] {
-            assert!(
-                machine
-                    .install(changed, &drop)
-                    .unwrap_err()
-                    .to_string()
-                    .starts_with("its content is not what was signed")
-            );
+            let message = machine.install(changed, &drop).unwrap_err().to_string();
+            assert!(message.starts_with("its content is not what was signed"), "{message}");
         }
 
         // The file changes after its verification, or the disk returns other bytes. A pending image is gone by then.
@@ -407,7 +407,8 @@ mod tests {
                     fs::write(machine.root.path().join(path), short).unwrap();
                 }
             };
-            assert!(machine.install(&bytes, &damage).unwrap_err().to_string().ends_with("this machine still boots 2"));
+            let message = machine.install(&bytes, &damage).unwrap_err().to_string();
+            assert!(message.ends_with("this machine still boots 2"), "{message}");
             assert_eq!(machine.files(), ["2.efi", "clusteros-2.conf"]);
             assert_eq!(machine.status(), Some(UpgradeStatus::Good));
         }

@@ -220,7 +220,8 @@ k3s:
             format!("capabilities: {{cpu: own, k3s_binary: {{source: k3s, sha256: {}}}}}", "ab".repeat(32));
         let invitation = invitation(&OWN.replace("k3s: true", &capabilities), true);
 
-        assert!(invitation.only_in_yaml().contains(&"roles.capabilities.k3s_binary"));
+        let keys = invitation.only_in_yaml();
+        assert!(keys.contains(&"roles.capabilities.k3s_binary"), "{keys:?}");
         let yaml = invitation.yaml(None).unwrap();
         assert!(NodeYaml::parse(yaml.as_bytes()).k3s_binary.of("amd64").is_some(), "{}", *yaml);
         assert!(!yaml.contains("own"), "{}", *yaml);

@@ -217,7 +217,8 @@ mod tests {
             "NAME         HEALTH   VERSION                DISK       KUBERNETES  CONFIG\n\
              node-3f9a2c  unknown  0.2.0-20270115.090000  25% of 4G  -           7-3fa9c1\n"
         );
-        assert!(shown(Some("8-0b12de")).ends_with("  7-3fa9c1 (8 waits)\n"));
+        let observed = shown(Some("8-0b12de"));
+        assert!(observed.ends_with("  7-3fa9c1 (8 waits)\n"), "{observed}");
     }
 
     #[test]
@@ -229,6 +230,7 @@ mod tests {
             disk: Some(Usage { used_bytes: 1, total_bytes: 0 }),
             ..Summary::default()
         };
-        assert!(text(&[row("one", true, summary)], usize::MAX).len() < 200);
+        let length = text(&[row("one", true, summary)], usize::MAX).len();
+        assert!(length < 200, "{length}");
     }
 }

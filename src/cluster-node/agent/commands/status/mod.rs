@@ -295,8 +295,10 @@ mod tests {
     fn a_warning_is_shown_and_leaves_the_node_healthy() {
         let mut node = document();
         node.findings.push(Finding::warning(Kind::Mesh, "stick", "a\u{1b} stick", ""));
-        assert!(status(&node, UnixTime::from_secs(1012), Time::ZERO).contains("1 refused\nwarning    a? stick\n"));
-        assert!(mesh_health(&node, false, Time::ZERO).is_ok());
+        let text = status(&node, UnixTime::from_secs(1012), Time::ZERO);
+        assert!(text.contains("1 refused\nwarning    a? stick\n"), "{text}");
+        let result = mesh_health(&node, false, Time::ZERO);
+        assert!(result.is_ok(), "{result:?}");
     }
 
     #[test]
@@ -316,11 +318,14 @@ mod tests {
         alone.own.mode = "absent".to_owned();
 
         let text = status(&alone, UnixTime::EPOCH, Time::ZERO);
-        assert!(text.ends_with(
-            "wireguard  wg0 is not up: waiting for it\ngossip     1 alive\npeers      0, 0 connected, 0 refused\n\
+        assert!(
+            text.ends_with(
+                "wireguard  wg0 is not up: waiting for it\ngossip     1 alive\npeers      0, 0 connected, 0 refused\n\
              alone      asking 10.0.0.1:7946, node1; if they have other addresses now: 'node-agent join ADDRESS', or \
              NODE_JOIN=lan on one network\n"
-        ));
+            ),
+            "{text}"
+        );
         assert_eq!(peers(&alone, UnixTime::EPOCH), "no peers\n");
 
         alone.asking.clear();
@@ -345,7 +350,8 @@ mod tests {
 
         let searching = "searching the networks of this host for nodes with the same cluster key, for 25s; a node of \
                          another network: 'node-agent join ADDRESS'\n";
-        assert!(status(&first, UnixTime::EPOCH, Time::from_secs(125)).ends_with(&format!("\nalone      {searching}")));
+        let text = status(&first, UnixTime::EPOCH, Time::from_secs(125));
+        assert!(text.ends_with(&format!("\nalone      {searching}")), "{text}");
         // This may be the first node, and the others may wait until it is healthy.
         assert_eq!(
             mesh_health(&first, false, Time::from_secs(125)).unwrap(),
@@ -353,10 +359,8 @@ mod tests {
         );
 
         first.asking = vec!["10.0.0.1:7946".to_owned()];
-        assert!(
-            status(&first, UnixTime::EPOCH, Time::from_secs(125))
-                .ends_with(&format!("\nalone      asking 10.0.0.1:7946, and {searching}"))
-        );
+        let text = status(&first, UnixTime::EPOCH, Time::from_secs(125));
+        assert!(text.ends_with(&format!("\nalone      asking 10.0.0.1:7946, and {searching}")), "{text}");
         assert!(mesh_health(&first, false, Time::from_secs(125)).is_err());
     }
 
@@ -365,8 +369,9 @@ mod tests {
         let mut node = document();
         node.expelled_by = Some("node2".to_owned());
         let text = status(&node, UnixTime::EPOCH, Time::ZERO);
-        assert!(text.contains("\nexpelled   node2 has expelled this node: after "));
-        assert!(mesh_health(&node, true, Time::ZERO).unwrap_err().starts_with("node2 has expelled this node: "));
+        assert!(text.contains("\nexpelled   node2 has expelled this node: after "), "{text}");
+        let message = mesh_health(&node, true, Time::ZERO).unwrap_err();
+        assert!(message.starts_with("node2 has expelled this node: "), "{message}");
     }
 
     #[test]
@@ -395,16 +400,19 @@ mod tests {
             "no verified peer is alive: unable to join 10.0.0.1: no route to host"
         );
         // A lone node is healthy if it is the bootstrap node, or if it has no addresses to join.
-        assert!(mesh_health(&node, true, Time::ZERO).is_ok());
+        let result = mesh_health(&node, true, Time::ZERO);
+        assert!(result.is_ok(), "{result:?}");
         node.asking.clear();
-        assert!(mesh_health(&node, false, Time::ZERO).is_ok());
+        let result = mesh_health(&node, false, Time::ZERO);
+        assert!(result.is_ok(), "{result:?}");
 
         let mut clash =
             Overlap { what: "10.42.126.0/24 is routed over eth0".to_owned(), hides: vec!["node2".to_owned()] };
         node.overlap = Some(clash.clone());
         let message = "10.42.126.0/24 is routed over eth0, which hides node2: take that away";
         assert_eq!(mesh_health(&node, true, Time::ZERO).unwrap_err(), message);
-        assert!(status(&node, UnixTime::EPOCH, Time::ZERO).contains(&format!("\noverlap    {message}\n")));
+        let shown = status(&node, UnixTime::EPOCH, Time::ZERO);
+        assert!(shown.contains(&format!("\noverlap    {message}\n")), "{shown}");
 
         clash.hides.clear();
         node.overlap = Some(clash);

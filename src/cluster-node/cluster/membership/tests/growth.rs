@@ -1017,7 +1017,8 @@ fn a_new_node_learns_the_present_address_of_an_absent_member() {
     let mut new = Node::new(3, &[1]);
     new.receive_from(&old);
     assert_eq!(new.0.reserved_addresses(), [moved.address].into());
-    assert!(old.0.reserved_addresses().is_empty());
+    let addresses = old.0.reserved_addresses();
+    assert!(addresses.is_empty(), "{addresses:?}");
 }
 
 #[test]

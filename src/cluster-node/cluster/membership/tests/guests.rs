@@ -276,7 +276,8 @@ fn an_expulsion_names_the_guests_to_review_and_invalidates_later_ones() {
     // A node that has not heard of the expulsion takes a guest from the thief.
     nodes[3].add(request("thief", 25)).unwrap();
     run(&mut nodes, 1, |from, to| (from, to) == (4, 2));
-    assert!(nodes[1].guests().contains(&"thief"));
+    let guests = nodes[1].guests();
+    assert!(guests.contains(&"thief"), "{guests:?}");
 
     run(&mut nodes, 25, |_, _| true);
     for node in &nodes[..3] {
@@ -289,7 +290,8 @@ fn an_expulsion_names_the_guests_to_review_and_invalidates_later_ones() {
     let expected =
         [named("made", Concern::KeyKnown), named("signed", Concern::AddedBy), named("through", Concern::Entry)];
     assert_eq!(nodes[0].concerns(), expected);
-    assert!(nodes[1].concerns().contains(&named("thief", Concern::Void)));
+    let concerns = nodes[1].concerns();
+    assert!(concerns.contains(&named("thief", Concern::Void)), "{concerns:?}");
     assert_eq!(nodes[3].guests(), [""; 0]);
 
     // A new file ends the review, unless the expelled node has the private key.

@@ -217,6 +217,7 @@ mod tests {
         vote(&mut serf, query, "a", Some(1));
         serf.tick(at(3200));
 
-        assert!(lines(&mut serf).contains(&"serf: majority in name conflict resolution [1 / 1]".to_owned()));
+        let logged = lines(&mut serf);
+        assert!(logged.contains(&"serf: majority in name conflict resolution [1 / 1]".to_owned()), "{logged:?}");
     }
 }

@@ -186,7 +186,7 @@ mod tests {
     /// The payload of the only response.
     fn payload(outputs: &[Output]) -> SerfMessage {
         let [Output::Send { bytes, .. }] = outputs else { panic!("{outputs:?}") };
-        assert!(bytes.len() <= 1024);
+        assert!(bytes.len() <= 1024, "{}", bytes.len());
         match SerfMessage::decode(bytes) {
             Ok(SerfMessage::Response(QueryResponse { flags: 0, payload, .. })) => {
                 SerfMessage::decode(&payload).expect("a payload")
@@ -212,7 +212,8 @@ mod tests {
             at(0),
             SerfMessage::Query(Query { ltime: 1, name: "_serf_later".into(), ..Query::default() }),
         );
-        assert!(lines(&mut serf).contains(&"serf: Unhandled internal query '_serf_later'".to_owned()));
+        let logged = lines(&mut serf);
+        assert!(logged.contains(&"serf: Unhandled internal query '_serf_later'".to_owned()), "{logged:?}");
         assert_eq!(ask(&mut serf, "_serf_later", vec![]), []);
     }
 

@@ -237,7 +237,7 @@ mod tests {
         assert_eq!(serf.query(at(0), request), Ok(1));
 
         let query = queued_query(&mut serf);
-        assert!(query.id < 1 << 31);
+        assert!(query.id < 1 << 31, "{}", query.id);
         let filters = vec![
             Filter::Nodes(vec!["a".into(), "me".into()]),
             Filter::Tag { tag: "role".into(), expression: "".into() },

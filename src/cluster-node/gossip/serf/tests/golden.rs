@@ -209,7 +209,8 @@ fn the_coordinate_of_a_real_agent() {
     let mut serf = node("a1", "", &[("a2", 17947)]);
     serf.ping_complete(at(0), &"a2".into(), Duration::from_micros(300), &ack.payload);
     let coordinate = serf.coordinate(&"a2".into()).expect("a coordinate");
-    assert!((coordinate.error - 1.431_449_397_602_025_3).abs() < 1e-15);
+    let deviation = (coordinate.error - 1.431_449_397_602_025_3).abs();
+    assert!(deviation < 1e-15, "{deviation}");
     assert_eq!(crate::wire::coordinate::Coordinate::from(&coordinate).encode(), ack.payload);
     assert_ne!(serf.coordinate(&"a1".into()), Some(Coordinate::default()));
 }

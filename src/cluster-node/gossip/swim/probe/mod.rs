@@ -436,7 +436,8 @@ mod tests {
         fixture.now += millis(500);
         fixture.handle(Event::Tick);
         assert!(fixture.swim.members().all(|member| member.state == State::Alive));
-        assert!(matches!(fixture.warnings()[..], [Warning::OnlyStreams(_)]));
+        let warnings = fixture.warnings();
+        assert!(matches!(warnings[..], [Warning::OnlyStreams(_)]), "{warnings:?}");
     }
 
     /// The name of the member at this address.
@@ -570,7 +571,8 @@ mod tests {
         let actions = fixture.actions();
         let [Action::Send { to, node_pmax: Some(5), parts }] = &actions[..] else { panic!("{actions:?}") };
         assert_eq!(*to, address_of("b"));
-        assert!(matches!(Message::decode(&parts[0]), Ok(Message::Ping(_))));
+        let decoded = Message::decode(&parts[0]);
+        assert!(matches!(decoded, Ok(Message::Ping(_))), "{decoded:?}");
         assert_eq!(Message::decode(&parts[1]), Ok(suspect("b", 4, "me")));
     }
 

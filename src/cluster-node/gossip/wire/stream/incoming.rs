@@ -262,7 +262,8 @@ mod tests {
             if let Some(request) = incoming.feed(piece, layers)? {
                 return Ok(Some(request));
             }
-            assert!(incoming.buffered_bytes() <= 64 * 1024 + 3 * stream.len() + 10 * 200 * 120);
+            let length = incoming.buffered_bytes();
+            assert!(length <= 64 * 1024 + 3 * stream.len() + 10 * 200 * 120, "{length}");
         }
         Ok(None)
     }
@@ -375,7 +376,7 @@ mod tests {
         let bomb =
             lzw::compressed(&[b"\x08\x81\xaaUserMsgLen\xce\0\xff\xff\xff".to_vec(), vec![0; 0xff_ffff]].concat());
         let bomb = bomb.unwrap();
-        assert!(bomb.len() < 16_000);
+        assert!(bomb.len() < 16_000, "{}", bomb.len());
 
         let mut incoming = Incoming::<Request>::new();
         assert!(incoming.feed(&bomb, &PLAIN).is_err());

@@ -163,7 +163,8 @@ fn peers_are_asked_before_a_url_and_after_a_local_file() {
     let mut keeper = Keeper::new(named(NEW));
     let mut facts = fresh();
     assert_eq!(run(&mut keeper, &mut facts, 10, |_| None), []);
-    assert!(error_of(&keeper, &facts).starts_with("k3s is being fetched"));
+    let message = error_of(&keeper, &facts);
+    assert!(message.starts_with("k3s is being fetched"), "{message}");
     assert!(keeper.problem(&facts).unwrap().is_waiting);
 
     facts.peers.push(PEER);
@@ -237,7 +238,8 @@ fn a_failed_binary_is_tried_again_only_after_another_was_wanted() {
 
         keeper = successor(&keeper, OLD);
         run(&mut keeper, &mut facts, 1, |_| None);
-        assert!(run(&mut successor(&keeper, bad), &mut facts, 1, |_| None).contains(&Action::Select(bad)));
+        let actions = run(&mut successor(&keeper, bad), &mut facts, 1, |_| None);
+        assert!(actions.contains(&Action::Select(bad)), "{actions:?}");
     }
 }
 
@@ -247,9 +249,12 @@ fn a_full_disk_prevents_a_trial_but_not_the_way_back() {
     let mut keeper = Keeper::new(named(CRASHING));
     let mut facts = running();
 
-    assert!(!run(&mut keeper, &mut facts, 600, full).contains(&Action::Select(CRASHING)));
-    assert!(run(&mut keeper, &mut facts, 30, |_| None).contains(&Action::Select(CRASHING)));
-    assert!(run(&mut keeper, &mut facts, 100, full).contains(&Action::GoBack(Some(OLD))));
+    let actions = run(&mut keeper, &mut facts, 600, full);
+    assert!(!actions.contains(&Action::Select(CRASHING)), "{actions:?}");
+    let actions = run(&mut keeper, &mut facts, 30, |_| None);
+    assert!(actions.contains(&Action::Select(CRASHING)), "{actions:?}");
+    let actions = run(&mut keeper, &mut facts, 100, full);
+    assert!(actions.contains(&Action::GoBack(Some(OLD))), "{actions:?}");
 }
 
 #[test]
@@ -287,7 +292,8 @@ fn the_servers_and_the_lease_postpone_a_switch() {
         let actions = run(&mut keeper, &mut facts, 999, |action| (action == step).then(unavailable));
 
         assert!(!actions.contains(&Action::Drain), "{actions:?}");
-        assert!(matches!(keeper.switch(&facts), Switch::Postponed(_)));
+        let switch = keeper.switch(&facts);
+        assert!(matches!(switch, Switch::Postponed(_)), "{switch:?}");
         assert_eq!(run(&mut keeper, &mut facts, 99, |_| None), SWITCH);
     }
 }
@@ -322,13 +328,15 @@ fn a_switch_waits_for_the_confirmation_and_the_drain() {
     let mut keeper = Keeper::new(named(NEW));
     let mut facts = Facts { is_confirmed: false, ..running() };
     assert_eq!(run(&mut keeper, &mut facts, 100, |_| None), [FROM_SOURCE]);
-    assert!(keeper.problem(&facts).unwrap().to_string().contains("config confirm"));
+    let message = keeper.problem(&facts).unwrap().to_string();
+    assert!(message.contains("config confirm"), "{message}");
 
     facts.is_confirmed = true;
     let refused = run(&mut keeper, &mut facts, 500, |action| (action == Action::Drain).then(unavailable));
     // The steps up to the drain, which is then undone.
     assert_eq!(refused, [&SWITCH[..4], &[Action::Uncordon]].concat());
-    assert!(error_of(&keeper, &facts).starts_with("unable to drain"));
+    let message = error_of(&keeper, &facts);
+    assert!(message.starts_with("unable to drain"), "{message}");
 
     assert_eq!(run(&mut keeper, &mut facts, 500, |_| None), SWITCH);
     assert_eq!(keeper.problem(&facts), None);
@@ -345,7 +353,8 @@ fn a_k3s_that_never_starts_is_replaced_without_a_drain() {
 
     // The old k3s may only be slow to start, so the machine still goes back to it if the new one crashes.
     let mut facts = Facts { service: Service::Starting, ..running() };
-    assert!(run(&mut Keeper::new(named(CRASHING)), &mut facts, 300, |_| None).contains(&Action::GoBack(Some(OLD))));
+    let actions = run(&mut Keeper::new(named(CRASHING)), &mut facts, 300, |_| None);
+    assert!(actions.contains(&Action::GoBack(Some(OLD))), "{actions:?}");
 }
 
 #[test]
@@ -364,9 +373,12 @@ fn without_a_named_binary_the_k3s_of_the_image_wins_and_a_missing_one_is_an_erro
     assert_eq!(run(&mut unnamed(), &mut running(), 999, |_| None), []);
     assert_eq!([fresh(), running()].map(|facts| unnamed().problem(&facts).unwrap().severity), [Severity::Warning; 2]);
 
-    assert!(error_of(&unnamed(), &Facts { has_run: true, ..fresh() }).contains("names no k3s"));
-    assert!(error_of(&Keeper::new(K3sBinary::PerArchitecture(Vec::new())), &running()).contains(ARCHITECTURE));
-    assert!(error_of(&Keeper::new(named(NEW)), &Facts::default()).contains("lacks the tools"));
+    let message = error_of(&unnamed(), &Facts { has_run: true, ..fresh() });
+    assert!(message.contains("names no k3s"), "{message}");
+    let message = error_of(&Keeper::new(K3sBinary::PerArchitecture(Vec::new())), &running());
+    assert!(message.contains(ARCHITECTURE), "{message}");
+    let message = error_of(&Keeper::new(named(NEW)), &Facts::default());
+    assert!(message.contains("lacks the tools"), "{message}");
 }
 
 #[test]

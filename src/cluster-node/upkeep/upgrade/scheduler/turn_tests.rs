@@ -113,7 +113,8 @@ fn a_soak_outlasts_its_window_and_only_the_first_machine_has_one() {
 fn a_later_release_waits_while_the_machine_of_the_open_attempt_is_missing() {
     let mut keeper = Keeper::begun();
     assert_eq!(keeper.next(72, "3", [runs("1"), AWAY, runs("1")]), None);
-    assert!(keeper.scheduler.blocked.as_ref().unwrap().contains("b has not"));
+    let message = keeper.scheduler.blocked.as_ref().unwrap();
+    assert!(message.contains("b has not"), "{message:?}");
     assert_eq!(keeper.next(48, "3", [runs("1"), MemberState::Stranger, runs("1")]).unwrap(), "c");
     assert!(keeper.ledger.bars(&"2".parse().unwrap()));
 }
@@ -169,7 +170,8 @@ fn a_blocked_retry_stays_reported_after_its_window() {
     let too_old =
         Report { kubernetes: Some("b".to_owned()), ..report("1", Some(Standing::Retry("2".parse().unwrap()))) };
     assert_eq!(keeper.next(36, "2", [runs("1"), MemberState::Report(Box::new(too_old)), runs("1")]), None);
-    assert!(keeper.scheduler.blocked.as_ref().unwrap().contains("too old"));
+    let message = keeper.scheduler.blocked.as_ref().unwrap();
+    assert!(message.contains("too old"), "{message:?}");
 }
 
 #[test]
@@ -177,7 +179,8 @@ fn a_machine_that_a_release_has_broken_takes_the_next_one_and_names_the_way_back
     let broken = || MemberState::Report(Box::new(Report { problem: Some("no units".to_owned()), ..report("2", None) }));
     let mut keeper = Keeper::begun();
     assert_eq!(keeper.next(12, "2", [runs("1"), broken(), runs("1")]), None);
-    assert!(keeper.scheduler.blocked.as_ref().unwrap().contains("'node-agent rollback' on b"));
+    let message = keeper.scheduler.blocked.as_ref().unwrap();
+    assert!(message.contains("'node-agent rollback' on b"), "{message:?}");
     assert_eq!(keeper.next(24, "3", [runs("1"), broken(), runs("1")]).unwrap(), "b");
 }
 
