@@ -158,17 +158,16 @@ mod tests {
         let is_refused = |reaction| matches!(reaction, Reaction::Answer(Phase::Refused(_)));
 
         assert!(is_refused(node.handle(request("a 1", RemoteAction::Restart), &old)));
-        let seen = node.handle(install("a 1"), &old);
-        assert!(matches!(seen, Reaction::Install { .. }), "{seen:?}");
-        assert_eq!(node.handle(install("a 1"), &old), Reaction::Answer(Phase::Installing));
-        assert_eq!(node.handle(request("a 1", RemoteAction::Restart), &old), Reaction::Answer(Phase::Installing));
+        assert!(matches!(node.handle(install("a 1"), &old), Reaction::Install { .. }));
+        assert!(node.handle(install("a 1"), &old) == Reaction::Answer(Phase::Installing));
+        assert!(node.handle(request("a 1", RemoteAction::Restart), &old) == Reaction::Answer(Phase::Installing));
         assert!(is_refused(node.handle(install("b 1"), &old)));
 
         node.finish(Phase::Installed);
-        assert_eq!(node.handle(install("a 1"), &old), Reaction::Answer(Phase::Installed));
+        assert!(node.handle(install("a 1"), &old) == Reaction::Answer(Phase::Installed));
         assert!(is_refused(node.handle(request("b 1", RemoteAction::Restart), &old)));
-        assert_eq!(node.handle(request("a 1", RemoteAction::Restart), &old), Reaction::Reboot);
-        assert_eq!(node.handle(request("a 1", RemoteAction::Restart), &old), Reaction::Answer(Phase::Restarting));
+        assert!(node.handle(request("a 1", RemoteAction::Restart), &old) == Reaction::Reboot);
+        assert!(node.handle(request("a 1", RemoteAction::Restart), &old) == Reaction::Answer(Phase::Restarting));
     }
 
     #[test]
@@ -178,12 +177,10 @@ mod tests {
 
         let mut node = Participant::default();
         for request in [unattended.clone(), request("a 1", RemoteAction::Report)] {
-            let reaction = node.handle(request, &closed);
-            assert!(matches!(reaction, Reaction::Answer(Phase::Refused(_))), "{reaction:?}");
+            assert!(matches!(node.handle(request, &closed), Reaction::Answer(Phase::Refused(_))));
         }
         for request in [install("a 1"), Request { ignores_window: true, ..unattended }] {
-            let reaction = Participant::default().handle(request, &closed);
-            assert!(matches!(reaction, Reaction::Install { .. }), "{reaction:?}");
+            assert!(matches!(Participant::default().handle(request, &closed), Reaction::Install { .. }));
         }
     }
 
@@ -197,7 +194,7 @@ mod tests {
         node.finish(Phase::Installed);
         assert!(!node.abandon("b 1"));
         assert!(node.abandon("a 1"));
-        assert_ne!(node.handle(request("a 1", RemoteAction::Restart), &old), Reaction::Reboot);
+        assert!(node.handle(request("a 1", RemoteAction::Restart), &old) != Reaction::Reboot);
     }
 
     #[test]
@@ -210,20 +207,22 @@ mod tests {
             let mut node = Participant::new(before.runs().to_vec());
             for request in [install("a 1"), request("a 1", RemoteAction::Restart), request("a 1", RemoteAction::Report)]
             {
-                assert_eq!(node.handle(request, &image), Reaction::Answer(Phase::Idle));
+                assert!(node.handle(request, &image) == Reaction::Answer(Phase::Idle));
             }
         }
-        assert_eq!(Participant::default().handle(install("a 1"), &image("2", false)), Reaction::Answer(Phase::Idle));
+        assert!(Participant::default().handle(install("a 1"), &image("2", false)) == Reaction::Answer(Phase::Idle));
 
         // Only the agent has restarted, so the coordinator must not wait for a reboot.
         let mut node = Participant::new(before.runs().to_vec());
         let reaction = node.handle(request("a 1", RemoteAction::Restart), &image("1", true));
-        assert!(matches!(reaction, Reaction::Answer(Phase::Refused(_))), "{reaction:?}");
+        assert!(matches!(reaction, Reaction::Answer(Phase::Refused(_))));
 
         // Other rollouts may try the same image again.
         for number in 2..20 {
-            let seen = node.handle(install(&format!("a {number}")), &image("1", false));
-            assert!(matches!(seen, Reaction::Install { .. }), "{seen:?}");
+            assert!(matches!(
+                node.handle(install(&format!("a {number}")), &image("1", false)),
+                Reaction::Install { .. }
+            ));
             node.finish(Phase::Installed);
         }
         assert_eq!(node.runs().len(), MAX_STORED_RUNS);

@@ -404,7 +404,7 @@ fn the_network_is_merged_key_by_key() {
             assert_eq!(machine.boot([user, "", &one_card(1, 2), vendor]).network, with_card(1, 2, "mtu: 9000"));
             assert!(
                 machine.ignored.starts_with("routes of bc:24:11:00:00:01 in node.yaml is ignored"),
-                "{:?}",
+                "{}",
                 machine.ignored
             );
 
