@@ -137,8 +137,6 @@ mod tests {
     use crate::swim::{Delegate, Notice};
     use crate::wire::serf::{KeyRequest, KeyResponse, Query, QueryResponse, SerfMessage};
 
-    /// In place of the offset of an error: the text is valid base64.
-    const VALID: usize = usize::MAX;
     const KEY: &[u8] = b"dGVzdGtleTE2Ynl0ZXMhIQ==";
 
     fn asked(serf: &mut Serf) -> Query {
@@ -168,30 +166,30 @@ mod tests {
     fn the_error_for_invalid_base64_has_the_same_offset_as_in_go() {
         // From the tests of Go's standard library.
         let cases = [
-            ("!!!!", 0),
-            ("====", 0),
-            ("x===", 1),
-            ("=AAA", 0),
-            ("A=AA", 1),
-            ("AA=A", 2),
-            ("AA==A", 4),
-            ("AAA=AAAA", 4),
-            ("AAAAA", 4),
-            ("AAAAAA", 4),
-            ("A=", 1),
-            ("A==", 1),
-            ("AA=", 3),
-            ("AA==", VALID),
-            ("AAA=", VALID),
-            ("AAAA", VALID),
-            ("AAAAA=", 5),
-            ("A", 0),
-            ("AB\nCD E", 5),
-            ("YWJjZA=====", 8),
+            ("!!!!", Some(0)),
+            ("====", Some(0)),
+            ("x===", Some(1)),
+            ("=AAA", Some(0)),
+            ("A=AA", Some(1)),
+            ("AA=A", Some(2)),
+            ("AA==A", Some(4)),
+            ("AAA=AAAA", Some(4)),
+            ("AAAAA", Some(4)),
+            ("AAAAAA", Some(4)),
+            ("A=", Some(1)),
+            ("A==", Some(1)),
+            ("AA=", Some(3)),
+            ("AA==", None),
+            ("AAA=", None),
+            ("AAAA", None),
+            ("AAAAA=", Some(5)),
+            ("A", Some(0)),
+            ("AB\nCD E", Some(5)),
+            ("YWJjZA=====", Some(8)),
         ];
 
         for (text, at) in cases {
-            assert_eq!(base64(text.as_bytes()).err().unwrap_or(VALID), at, "{text}");
+            assert_eq!(base64(text.as_bytes()).err(), at, "{text}");
         }
 
         assert_eq!(base64(b""), Ok(vec![].into()));
