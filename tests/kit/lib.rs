@@ -21,6 +21,7 @@ pub mod skip;
 pub mod unit_sim;
 mod wait;
 
+use std::fmt::Debug;
 use std::fs::{self, File};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -62,6 +63,20 @@ pub fn assert_contains(text: impl AsRef<str>, part: &str) {
 pub fn assert_lacks(text: impl AsRef<str>, part: &str) {
     let text = text.as_ref();
     assert!(!text.contains(part), "unexpected {part:?} in:\n{text}");
+}
+
+/// Like `assert_eq!`, for values that are too large to print. A failure prints the first part in which they differ.
+#[track_caller]
+pub fn assert_eq_large<T: Debug + PartialEq>(left: &T, right: &T) {
+    if left == right {
+        return;
+    }
+
+    let [left, right] = [left, right].map(|value| format!("{value:?}"));
+    let common = left.chars().zip(right.chars()).take_while(|(one, other)| one == other).count();
+    let [left, right] =
+        [left, right].map(|text| text.chars().skip(common.saturating_sub(100)).take(200).collect::<String>());
+    panic!("the values differ after {common} printed characters\n  left: {left}\n right: {right}");
 }
 
 /// Arguments for a node whose shutdown may take longer than the 9 s of a container on a busy host.

@@ -142,7 +142,8 @@ fn poll_all(
 ) -> Duration {
     let mut done_after = vec![None; clients.len()];
     while done_after.iter().any(Option::is_none) {
-        assert!(began.elapsed() < kit::EVENTUALLY, "timeout: not all agents show the expected state");
+        let waited = began.elapsed();
+        assert!(waited < kit::EVENTUALLY, "not all agents show the expected state after {waited:?}: {done_after:?}");
         for (client, done_after) in clients.iter_mut().zip(&mut done_after) {
             if done_after.is_none() && condition(client) {
                 *done_after = Some(began.elapsed());

@@ -50,7 +50,7 @@ impl Node {
         let machine = Machine::new(table, Vec::new(), options, now);
         let mut node = Node { machine, now, pids: 1, mains: vec![0; count], at: 0 };
         node.handle(Event::Tick);
-        assert!(node.mains.iter().all(|pid| *pid != 0));
+        assert!(node.mains.iter().all(|pid| *pid != 0), "{:?}", node.mains);
         assert!(node.machine.is_settled());
         node
     }

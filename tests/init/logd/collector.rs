@@ -60,7 +60,7 @@ fn json_output_wraps_all_lines_but_those_of_bare_units() {
 fn a_long_line_without_a_prefix_is_shown_whole() {
     let line = format!("{}\n", "x".repeat(300_000));
     let [stdout, _] = streams("long-shown", "", &[(API.0, &line)]);
-    assert!(stdout == line);
+    kit::assert_eq_large(&stdout, &line);
 }
 
 #[test]

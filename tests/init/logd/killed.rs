@@ -157,5 +157,6 @@ fn a_line_of_ten_megabytes_is_kept_in_pieces() {
 
     let whole: String = others.iter().map(|piece| piece.trim_end_matches('\\')).chain([*last]).collect();
     assert_eq!(whole.len(), 10_000_000);
-    assert!(whole.bytes().zip(0_u32..).all(|(letter, at)| u32::from(letter - b'a') == at % 26));
+    let wrong = whole.bytes().zip(0_u32..).find(|(letter, at)| u32::from(letter - b'a') != at % 26);
+    assert_eq!(wrong, None, "a wrong letter, and its offset");
 }

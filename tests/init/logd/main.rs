@@ -255,7 +255,7 @@ fn a_stuck_stdout_blocks_no_unit_and_its_dropped_lines_are_reported() {
     let warning =
         "logd  | warning: unable to show 1 line of quiet: standard output was too slow; the log file has them";
     assert!(shown.lines().any(|line| line == warning), "{shown}");
-    assert!(shown.lines().all(|line| line.len() < 1100), "no line is torn");
+    assert_eq!(shown.lines().find(|line| line.len() >= 1100), None, "a torn line");
 }
 
 #[test]
@@ -565,7 +565,7 @@ fn full_disk(directory: &LogDirectory) {
 
     assert_eq!(logd.wait_for_exit().code(), Some(0));
     let kept = directory.lines("a.log");
-    assert!(kept.iter().all(|text| *text == line || text == "later"), "a torn line");
+    assert_eq!(kept.iter().find(|text| **text != line && *text != "later"), None, "a torn line");
 
     let shown = shown.recv_timeout(kit::EVENTUALLY).expect("read");
     let (own, lines): (Vec<_>, Vec<_>) = shown.lines().partition(|line| line.starts_with("logd | "));

@@ -175,7 +175,8 @@ fn a_shutdown_interrupts_the_start_of_a_thousand_units() {
     assert_eq!(node.end(), 0);
     let log = node.read("log/cluster-os/init.log");
     assert!(log.contains("shutting down to exit"), "{log}");
-    assert!(log.matches(" is up after ").count() < begun + MAX_UNITS / 2, "most were started after the signal");
+    let started = log.matches(" is up after ").count();
+    assert!(started < begun + MAX_UNITS / 2, "{started} units were started, only {begun} before the signal");
 }
 
 #[test]

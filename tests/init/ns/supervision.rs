@@ -460,7 +460,7 @@ fn a_daemon_is_followed_with_kill_main_and_kill_group() {
 fn a_stop_kills_the_group_of_a_main_process_that_is_not_its_leader() {
     need!(kit::no_namespaces());
     // The leader of the process group ignores the stop signal. The main process is in its group.
-    let script = "import signal\nsay('READY=1'); read, write = os.pipe()\nif os.fork() == 0:\n  os.setsid(); signal.signal(15, signal.SIG_IGN); new = os.fork()\n  if new == 0: signal.signal(15, signal.SIG_DFL)\n  else: os.write(write, str(new).encode())\n  time.sleep(1000)\n";
+    let script = "import signal\nsay('READY=1'); read, write = os.pipe()\nif os.fork() == 0:\n  os.setsid(); signal.signal(signal.SIGTERM, signal.SIG_IGN); new = os.fork()\n  if new == 0: signal.signal(signal.SIGTERM, signal.SIG_DFL)\n  else: os.write(write, str(new).encode())\n  time.sleep(1000)\n";
     let unit = python(&format!("{script}say('MAINPID=%d' % int(os.read(read, 9)))"));
     let table = format!("[unit.web]\n{unit}kill = \"group\"\nstop-timeout = \"300ms\"\n");
 
@@ -525,7 +525,8 @@ fn the_manager_of_the_node_is_notified() {
     node.wait_state("web", "up");
     node.wait_for("out", "socket:.\n");
     socket.set_nonblocking(true).expect("set");
-    assert!(socket.recv(&mut [0; 9]).is_err(), "one unit is not done yet");
+    let early = socket.recv(&mut [0; 9]);
+    assert!(early.is_err(), "one unit is not done yet: {early:?}");
     socket.set_nonblocking(false).expect("set");
 
     std::fs::write(node.dir.join("go"), "").expect("a file");

@@ -72,7 +72,7 @@ fn logd_is_upgraded_with_pid_1_and_loses_no_line() {
     assert!(numbers.len() > 10_000, "{} lines", numbers.len());
     // The last line may be incomplete, since the unit was stopped while it wrote.
     let whole = &numbers[..numbers.len() - 1];
-    assert!(whole.windows(2).all(|pair| pair[1] == pair[0] + 1), "a line is lost or there twice");
+    assert_eq!(whole.windows(2).find(|pair| pair[1] != pair[0] + 1), None, "a line is lost or there twice");
 
     fs::remove_dir_all(directory).expect("removed");
 }

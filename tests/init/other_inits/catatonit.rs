@@ -39,13 +39,13 @@ for n in 0 1 127 255; do $init -- sh -c "exit $n"; echo -n "$? "; done; $init --
             script: r#"
 for variant in "" -g; do f=a$variant
     $init $variant -- bash -c "trap 'echo told > $f.told' USR1; bash ears $f & until wait; do :; done" & hears $f ready
-    kill -USR1 $!; hears $f.told told; [ -z "$variant" ] || hears $f 10; kill -28 "$(cat ./$f.pid)"; hears $f 28; echo $(cat ./$f); done"#,
+    kill -USR1 $!; hears $f.told told; [ -z "$variant" ] || hears $f 10; kill -WINCH "$(cat ./$f.pid)"; hears $f 28; echo $(cat ./$f); done"#,
             expected: "ready 28\nready 10 28",
         },
         Case {
             name: "the signals of job control are not passed on",
             script: r#"
-$init -- bash ears a & hears a ready; kill -TSTP $!; kill -TTIN $!; kill -TTOU $!; kill -28 $!; hears a 28; cat a"#,
+$init -- bash ears a & hears a ready; kill -TSTP $!; kill -TTIN $!; kill -TTOU $!; kill -WINCH $!; hears a 28; cat a"#,
             expected: "ready\n28",
         },
         Case {
@@ -57,7 +57,7 @@ $init -- bash -c '(bash ears a &); until [ -s a ]; do :; done; [ "$(sed -n "s/^P
         Case {
             name: "what outlives the command there goes on",
             script: r#"
-$init -- bash -c 'bash ears a & until [ -s a ]; do :; done; exit 6'; echo $?; kill -28 "$(cat a.pid)"; hears a 28; cat a"#,
+$init -- bash -c 'bash ears a & until [ -s a ]; do :; done; exit 6'; echo $?; kill -WINCH "$(cat a.pid)"; hears a 28; cat a"#,
             expected: "6\nready\n28",
         },
         Case {

@@ -1,7 +1,7 @@
 //! Test cases from the test suite of dumb-init.
 //!
 //! The scripts use the shell functions of `PRELUDE` in `suite.rs`. `bash ears FILE` records the numbers of its signals
-//! in FILE, and `hears FILE LINE` waits for a line there. A script sends 28 (WINCH) as a marker: once that is recorded,
+//! in FILE, and `hears FILE LINE` waits for a line there. A script sends WINCH (28) as a marker: once that is recorded,
 //! an earlier signal would have been recorded too. 20, 21 and 22 are TSTP, TTIN and TTOU, and 18 is CONT.
 
 use crate::suite::{Case, Suite};
@@ -24,21 +24,21 @@ done"#,
             script: r#"
 $init -c bash -c 'bash ears a & wait' & hears a ready; kill $!; wait $!; echo $?
 DUMB_INIT_SETSID=0 $init bash -c 'bash ears b & wait' & hears b ready; kill $!; wait $!; echo $?
-for one in a b; do kill -28 "$(cat $one.pid)"; hears $one 28; cat $one; done"#,
+for one in a b; do kill -WINCH "$(cat $one.pid)"; hears $one 28; cat $one; done"#,
             expected: "143\n143\nready\n28\nready\n28",
         },
         Case {
             name: "when the command ends, its group gets a TERM and is not waited for",
             script: r#"
 $init bash -c 'bash ears a & until [ -s a ]; do :; done'; echo $?; hears a 15
-kill -28 "$(cat a.pid)"; hears a 28; cat a"#,
+kill -WINCH "$(cat a.pid)"; hears a 28; cat a"#,
             expected: "0\nready\n15\n28",
         },
         Case {
             name: "with -c it gets none",
             script: r#"
 $init -c bash -c 'bash ears a & until [ -s a ]; do :; done'; echo $?
-kill -28 "$(cat a.pid)"; hears a 28; cat a"#,
+kill -WINCH "$(cat a.pid)"; hears a 28; cat a"#,
             expected: "0\nready\n28",
         },
         Case {
@@ -128,19 +128,19 @@ for s in {1..16} 18 {23..31}; do [ $s = 9 ] || { kill -$s $first; hears a $s; };
             name: "signals are rewritten",
             script: r#"
 n=0; for variant in "" "-r 15:2" "-r 15:2 -r 2:15 -r 3:3" "-r 1:31 -r 31:1"; do n=$((n + 1)); $init $variant bash ears a$n & hears a$n ready; lines=1
-    for s in 15 3 18 2 1 31; do kill -$s $!; lines=$((lines + 1)); await "[ \$(wc -l < a$n) = $lines ]"; done; echo $(cat a$n); done"#,
+    for s in TERM QUIT CONT INT HUP SYS; do kill -$s $!; lines=$((lines + 1)); await "[ \$(wc -l < a$n) = $lines ]"; done; echo $(cat a$n); done"#,
             expected: "ready 15 3 18 2 1 31\nready 2 3 18 2 1 31\nready 2 3 18 15 1 31\nready 15 3 18 2 31 1",
         },
         Case {
             name: "signals are dropped",
             script: r#"
-$init -r 15:3 -r 2:0 -r 28:0 bash ears a & hears a ready; kill -15 $!; hears a 3; kill -2 $!; kill -28 $!; kill -1 $!; hears a 1; cat a"#,
+$init -r 15:3 -r 2:0 -r 28:0 bash ears a & hears a ready; kill -TERM $!; hears a 3; kill -INT $!; kill -WINCH $!; kill -HUP $!; hears a 1; cat a"#,
             expected: "ready\n3\n1",
         },
         Case {
             name: "a signal of job control stops the group and itself, until CONT",
             script: r#"
-$init bash ears a & init=$!; hears a ready; child=$(cat a.pid); for s in 20 21 22; do
+$init bash ears a & init=$!; hears a ready; child=$(cat a.pid); for s in TSTP TTIN TTOU; do
     kill -$s $init; await '[ "$(state $init)$(state $child)" = TT ]'; kill -CONT $init; hears a 18; sleeps $init; : > a
 done"#,
             expected: "S\nS\nS",

@@ -40,7 +40,7 @@ $init -s -w -- bash -c 'for n in {1..9}; do (sh -c "until [ -e go ]; do :; done"
         Case {
             name: "a signal ends the command, whose status tells which",
             script: r#"
-for s in 15 10 12; do $init -s sleep 100 & await '[ "$(count sleep)" = 1 ]'; kill -$s $!; wait $!; echo -n "$? "; done"#,
+for s in TERM USR1 USR2; do $init -s sleep 100 & await '[ "$(count sleep)" = 1 ]'; kill -$s $!; wait $!; echo -n "$? "; done"#,
             expected: "143 138 140",
         },
         Case {
@@ -54,7 +54,7 @@ for variant in "$init -g" "env TINI_KILL_PROCESS_GROUP=1 $init"; do
         Case {
             name: "without, they go to the command alone",
             script: r#"
-$init -- bash -c 'trap "echo told > b" USR1; bash ears a & until wait; do :; done' & hears a ready; kill -USR1 $!; hears b told; kill -28 "$(cat a.pid)"; hears a 28; cat a"#,
+$init -- bash -c 'trap "echo told > b" USR1; bash ears a & until wait; do :; done' & hears a ready; kill -USR1 $!; hears b told; kill -WINCH "$(cat a.pid)"; hears a 28; cat a"#,
             expected: "ready\n28",
         },
         Case {

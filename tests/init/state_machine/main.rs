@@ -169,8 +169,7 @@ fn a_unit_that_is_given_up_can_end_the_node_with_its_status() {
         scenario.exec("crash").exec("other").exec("main");
         scenario.at(10).killed("crash", SIGABRT).exit("main", 0).killed("other", SIGTERM);
 
-        // 134 is 128 plus SIGABRT.
-        scenario.assert_halted_with(goal, 134);
+        scenario.assert_halted_with(goal, u8::try_from(128 + SIGABRT).expect("an exit status"));
         if name == "shutdown" {
             scenario.assert_golden("give-up-shutdown");
         }

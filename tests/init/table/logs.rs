@@ -262,7 +262,8 @@ fn following_loses_nothing_across_rotations() {
     let writing = thread::spawn(move || {
         let mut file = LogFile::new(&log_dir, "web", Retention { size: 16_384, keep: 99 });
         for number in 0..20_000 {
-            assert!(file.append(at(0, &number.to_string()).as_bytes(), 1, Instant::now(), |_| {}).is_none());
+            let event = file.append(at(0, &number.to_string()).as_bytes(), 1, Instant::now(), |_| {});
+            assert!(event.is_none(), "{event:?}");
         }
     });
 
@@ -383,7 +384,8 @@ fn following_ends_with_its_reader() {
     drop(command);
 
     let mut lines = BufReader::new(reader).lines();
-    assert!(lines.next().is_some_and(|line| line.is_ok()));
+    let first_line = lines.next();
+    assert!(matches!(first_line, Some(Ok(_))), "{first_line:?}");
 
     drop(lines);
 

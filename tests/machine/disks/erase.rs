@@ -80,5 +80,5 @@ fn a_stick_that_cannot_be_written_erases_nothing() {
     machine.fault = Fault::FailAll(|action| matches!(action, Action::UseUpErase(_)));
 
     assert!(!self_install(&mut machine));
-    assert!(machine.media[DISK] == windows(7), "the disk has changed");
+    kit::assert_eq_large(&machine.media[DISK], &windows(7));
 }

@@ -264,11 +264,13 @@ fn the_first_boot_and_an_install_keep_the_active_flag_of_the_stick() {
 #[test]
 fn the_simulation_finds_a_missing_flush_and_a_missing_step() {
     let no_flush = Fault::Skip(|action| matches!(action, Action::Flush(_)));
-    assert!(survives_two_cuts(new_stick(), &no_flush).is_err());
+    let survived = survives_two_cuts(new_stick(), &no_flush);
+    assert!(survived.is_err(), "{survived:?}");
     for fault in
         [Fault::Skip(|action| *action == Action::Sync), Fault::Skip(|action| *action == Action::OverwriteSecrets)]
     {
-        assert!(install_survives_cuts(Medium::empty(3000 * MIB), &fault).is_err());
+        let survived = install_survives_cuts(Medium::empty(3000 * MIB), &fault);
+        assert!(survived.is_err(), "{survived:?}");
     }
 }
 
@@ -303,7 +305,7 @@ fn a_unit_does_not_install_again_after_a_failed_move() {
     let mut machine = Machine::new([(STICK, stick), (DISK, Medium::empty(3000 * MIB))].into(), 2);
     machine.fault = Fault::FailAll(|action| matches!(action, Action::Format(_)));
 
-    assert!(install(&mut machine, true).is_err());
+    assert_ne!(install(&mut machine, true), Ok(()));
     assert_eq!(machine.problems, ["unable to move this node to /dev/nvme0n1: I/O error; it stays on the stick"]);
     assert_eq!(machine.install(DISK, true), Err(Refusal::FailedBefore(DISK.into())));
     assert_eq!(&machine.identity, &Some(identity));
@@ -318,7 +320,7 @@ fn a_disk_that_loses_the_copy_leaves_the_node_on_the_stick() {
     let (stick, identity) = used_stick(1);
     let mut machine = Machine::new([(STICK, stick), (DISK, Medium::empty(3000 * MIB))].into(), 2);
     machine.fault = Fault::FailAll(|action| matches!(action, Action::Check(device) if !device.ends_with("sda3")));
-    assert!(install(&mut machine, false).is_err());
+    assert_ne!(install(&mut machine, false), Ok(()));
     assert_eq!(machine.node_disk(), Some(STICK));
     assert_eq!(&machine.identity, &Some(identity));
 }
@@ -347,7 +349,7 @@ fn a_disk_with_data_or_too_little_space_is_left_as_it_is() {
         let mut machine = Machine::new([(STICK, stick.clone()), (DISK, target.clone())].into(), 2);
         machine.boot(STICK);
         assert_eq!(machine.install(DISK, false), Err(refusal));
-        assert!(machine.media[DISK] == target);
+        kit::assert_eq_large(&machine.media[DISK], &target);
     }
 }
 
@@ -358,7 +360,11 @@ fn an_emptied_stick_is_a_new_node_only_in_another_machine() {
     assert_eq!(install(&mut machine, false), Ok(()));
 
     let mut alone = Machine::new([(STICK, machine.media[STICK].clone())].into(), 3);
-    assert!(matches!(alone.boot(STICK), Some(Outcome::InMemory(cause)) if cause.contains("a disk that is missing")));
+    let outcome = alone.boot(STICK);
+    assert!(
+        matches!(&outcome, Some(Outcome::InMemory(cause)) if cause.contains("a disk that is missing")),
+        "{outcome:?}"
+    );
 
     alone.id = "52:54:00:00:00:02";
     assert_eq!(alone.boot(STICK), Some(Outcome::OnDisk));
@@ -378,7 +384,7 @@ fn an_old_copy_of_the_stick_does_not_format_the_installed_disk() {
 
     let mut again = Machine::new([(STICK, copy), (DISK, disk.clone())].into(), 3);
     again.boot(STICK);
-    assert!(again.media[DISK] == disk);
+    kit::assert_eq_large(&again.media[DISK], &disk);
 }
 
 #[test]

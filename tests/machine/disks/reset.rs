@@ -62,8 +62,10 @@ fn a_reset_survives_every_power_cut() {
 
 #[test]
 fn the_simulation_finds_a_missing_step_of_a_reset() {
-    assert!(survives_cuts(&Fault::Skip(|action| *action == Action::Sync)).is_err());
-    assert!(survives_cuts(&Fault::Skip(|action| *action == Action::OverwriteSecrets)).is_err());
+    let survived = survives_cuts(&Fault::Skip(|action| *action == Action::Sync));
+    assert!(survived.is_err(), "{survived:?}");
+    let survived = survives_cuts(&Fault::Skip(|action| *action == Action::OverwriteSecrets));
+    assert!(survived.is_err(), "{survived:?}");
 }
 
 #[test]

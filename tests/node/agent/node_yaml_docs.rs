@@ -110,7 +110,7 @@ fn the_page_has_the_defaults_of_the_parser() {
         compared += 1;
     }
 
-    assert!(compared > 0);
+    assert_ne!(compared, 0);
 }
 
 #[test]

@@ -175,8 +175,8 @@ fn lost_or_outdated_versions_bring_back_no_removed_key() {
     for mut stored in [History::default(), first.clone()] {
         stored.forget_if_outdated(&own);
         kit::assert_lacks(String::from_utf8_lossy(State::booted_from(&own, &stored).effective()), "ecdsa");
-        assert!(stored.accept(first.chain().clone(), &home(), &own).is_err());
-        assert!(stored.accept(keys.next(&first, 'b', "b", false), &home(), &own).is_err());
+        assert_ne!(stored.accept(first.chain().clone(), &home(), &own), Ok(()));
+        assert_ne!(stored.accept(keys.next(&first, 'b', "b", false), &home(), &own), Ok(()));
         assert_eq!(stored.accept(second.chain().clone(), &home(), &own), Ok(()));
     }
 }

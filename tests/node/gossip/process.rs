@@ -90,7 +90,7 @@ fn an_unread_log_blocks_nothing() {
     // Reads up to the answer to the last request, whose sequence number is 7.
     while !answers.ends_with(b"\x82\xa5Error\xa0\xa3Seq\x07") {
         let count = receive(|| std::io::Read::read(&mut stream, &mut buffer)).expect("it still answers");
-        assert!(count > 0);
+        assert_ne!(count, 0);
         answers.extend_from_slice(&buffer[..count]);
     }
 

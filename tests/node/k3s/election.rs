@@ -114,7 +114,7 @@ impl World {
                 Step::Vote(mark) => {
                     let vote = (0..self.nodes.len()).find(|other| id(*other).starts_with(&mark));
                     assert!(vote.is_some(), "a vote is for a server");
-                    assert!(self.nodes[at].stored.is_none(), "each node has one vote");
+                    assert_eq!(self.nodes[at].stored, None, "each node has one vote");
                     if !matches!(event, Event::EvaluateAndLoseVote) {
                         self.nodes[at].stored = vote;
                     }

@@ -17,7 +17,7 @@ fn refused_with(sandbox: &Sandbox, code: i32) -> Vec<String> {
     let before = files(&sandbox.root);
     let result = sandbox.run(&["k3s"]);
     assert_eq!(result.code, Some(code), "{}", result.err);
-    assert!(files(&sandbox.root) == before, "something was changed");
+    kit::assert_eq_large(&files(&sandbox.root), &before);
     result.err.lines().filter_map(|line| line.strip_prefix("node-agent: error: ")).map(str::to_owned).collect()
 }
 
@@ -165,7 +165,7 @@ fn the_check_option_changes_no_file() {
     let findings = json["findings"].as_array().expect("findings");
     assert_eq!(findings.len(), 33);
     assert_eq!(json["role"].as_str(), Some("server"));
-    assert!(files(&sandbox.root) == before, "something was changed");
+    kit::assert_eq_large(&files(&sandbox.root), &before);
 
     sandbox.wg0 = false;
     let result = sandbox.run(&["k3s", "--check"]);

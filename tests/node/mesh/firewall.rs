@@ -572,7 +572,8 @@ fn a_neighbour_cannot_slip_through_a_restart() {
         done.store(true, Ordering::Relaxed);
     });
 
-    assert!(receive(|| sink.recv(&mut [0; 8])).is_err(), "a datagram has arrived");
+    let arrived = receive(|| sink.recv(&mut [0; 8]));
+    assert!(arrived.is_err(), "a datagram has arrived: {arrived:?}");
     assert_eq!(running.cli(&["wg0", "--down"]).0, Some(0));
     wait_until("a datagram without the firewall", EVENTUALLY, || {
         send();

@@ -163,6 +163,7 @@ fn enabling_forwarding_again_causes_no_link_event() {
         events.bind_auto().expect("an address");
         events.add_membership(libc::RTNLGRP_LINK).expect("a subscription");
         block_on(forwarding::enable(&settings)).expect("forwarding");
-        assert!(events.recv(&mut Vec::with_capacity(4096), libc::MSG_DONTWAIT).is_err());
+        let event_bytes = events.recv(&mut Vec::with_capacity(4096), libc::MSG_DONTWAIT);
+        assert!(event_bytes.is_err(), "{event_bytes:?}");
     });
 }

@@ -53,7 +53,7 @@ fn a_foreign_link_is_left_alone() {
     need!(no_kernel_wireguard());
 
     let node = Node::new();
-    assert!(node.up_as(&node.stranger()).is_ok());
+    node.up_as(&node.stranger()).expect("a foreign link");
     let theirs = node.dump();
 
     for arguments in [["wg0"].as_slice(), &["wg0", "--down"]] {
@@ -96,7 +96,11 @@ fn setting_the_clamped_private_key_again_keeps_the_session() {
     // The same key, unclamped, does end the session.
     key[0] |= 0b0000_0111;
     send(&key);
-    assert!(handshake() > before, "the unclamped key has kept the session, so clamping is not needed");
+    let latest = handshake();
+    assert!(
+        latest > before,
+        "the unclamped key has kept the session, so clamping is not needed: {before}, then {latest}"
+    );
 }
 
 #[test]

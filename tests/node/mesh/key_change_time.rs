@@ -37,7 +37,9 @@ fn a_change_of_the_key() {
             // The command has ended, so every node has the new key on its disk.
             let key = cluster.keyring(1);
             assert_ne!(key, before);
-            assert!((1..=*remaining).all(|number| cluster.keyring(number) == key));
+            for number in 1..=*remaining {
+                assert_eq!(cluster.keyring(number), key, "node {number}");
+            }
         }
     }
 

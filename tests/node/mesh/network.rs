@@ -104,7 +104,9 @@ fn an_address_to_announce_may_come_late() {
     let mut late = node.namespace.enter(|| node.command(&["init"]).stderr(Stdio::piped()).spawn().expect("node-agent"));
     let mut lines = BufReader::new(late.stderr.take().expect("its messages")).lines().map(|line| line.expect("text"));
     let waits = "node-agent: info: waiting for an address: no interface has one that other nodes can reach";
-    assert!(lines.any(|line| line == waits), "it does not wait");
+    let mut earlier = Vec::new();
+    let is_waiting = lines.by_ref().inspect(|line| earlier.push(line.clone())).any(|line| line == waits);
+    assert!(is_waiting, "it does not wait: {earlier:?}");
 
     node.namespace.wire(&other);
     let rest: Vec<String> = lines.collect();

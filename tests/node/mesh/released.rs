@@ -186,7 +186,9 @@ fn a_node_of_0_1_0a_holds_up_an_expulsion_until_it_is_upgraded() {
     let stderr = cluster.refused(1, &["expel", cluster.name(3)]);
     assert!(stderr.contains(&format!("waits for {}, ", cluster.name(2))), "{stderr}");
     assert!(stderr.contains("upgrade it"), "{stderr}");
-    assert!([1, 2, 3, 4].iter().all(|number| cluster.keyring(*number) == [OLD.1]));
+    for number in 1..=4 {
+        assert_eq!(cluster.keyring(number), [OLD.1], "node {number}");
+    }
     install(&mut cluster, 2, THIS);
     cluster.converge(&[1, 2, 4], &[3]);
 }

@@ -58,7 +58,7 @@ fn a_link_delays_what_fits_its_queue_and_drops_the_rest() {
     assert!(bytes <= queued + BURST_BYTES as usize + drained as usize, "{bytes} bytes of a flood of {sending:?}");
     let delay = *arrivals.last().expect("a packet") - began;
     assert!(delay >= time_for(bytes), "{bytes} bytes in {delay:?}");
-    assert!(link.counters().dropped_packets > 0);
+    assert_ne!(link.counters().dropped_packets, 0);
 }
 
 #[test]
@@ -87,7 +87,7 @@ fn a_node_joins_and_sends_a_stream_over_a_slow_uplink() {
     });
 
     assert!(began.elapsed() >= time_for(sent.len()), "{:?}", began.elapsed());
-    assert!(received == sent, "the stream has changed");
+    kit::assert_eq_large(&received, &sent);
     assert!(uplink.counters().sent_bytes > sent.len() as u64, "{:?}", uplink.counters());
     await_connected(&[&server, &client]);
 }

@@ -54,9 +54,9 @@ fn streams_arrive_whole_in_both_directions() {
     assert!(one.reaches(&two), "no connectivity");
     let [first, second] = [7, 8].map(|seed| bytes(seed, STREAM_BYTES));
     thread::scope(|scope| {
-        let back = scope.spawn(|| transfer(&two, &one, one.ula.into(), &second) == second);
-        assert!(transfer(&one, &two, two.address.into(), &first) == first, "by IPv4");
-        assert!(back.join().expect("the other direction"), "by IPv6");
+        let back = scope.spawn(|| transfer(&two, &one, one.ula.into(), &second));
+        kit::assert_eq_large(&transfer(&one, &two, two.address.into(), &first), &first);
+        kit::assert_eq_large(&back.join().expect("the other direction"), &second);
     });
 }
 

@@ -33,7 +33,8 @@ fn session(secret: &str) -> Session {
 fn greeted() -> Session {
     let mut session = session("");
     session.receive(b"\x82\xa7Command\xa9handshake\xa3Seq\x01\x81\xa7Version\x01");
-    assert!(session.next(Time::ZERO).is_none());
+    let for_node = session.next(Time::ZERO);
+    assert!(for_node.is_none(), "{for_node:?}");
     drop(take_output(&mut session));
     session
 }
@@ -164,7 +165,8 @@ fn every_transcript_replays() {
 fn expressions_of_unauthenticated_clients_are_not_compiled() {
     let mut session = session("s3cret");
     session.receive(b"\x82\xa7Command\xa9handshake\xa3Seq\x01\x81\xa7Version\x01");
-    assert!(session.next(Time::ZERO).is_none());
+    let for_node = session.next(Time::ZERO);
+    assert!(for_node.is_none(), "{for_node:?}");
     drop(take_output(&mut session));
 
     // A filter with 64 tags, each with an expression that takes much memory to compile.
@@ -173,7 +175,8 @@ fn expressions_of_unauthenticated_clients_are_not_compiled() {
 
     let ((), peak_bytes) = allocations::peak(|| {
         session.receive(&request);
-        assert!(session.next(Time::ZERO).is_none());
+        let for_node = session.next(Time::ZERO);
+        assert!(for_node.is_none(), "{for_node:?}");
     });
 
     kit::assert_contains(String::from_utf8_lossy(&take_output(&mut session)), "Authentication required");

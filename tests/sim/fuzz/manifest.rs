@@ -40,7 +40,8 @@ pub fn file(bytes: &[u8]) {
 
             // Flips one bit of the signed lines.
             signed[bytes.len() % head.len()] ^= 1;
-            assert!(Manifest::parse(&signed, PRODUCT, &TRUSTED).is_err(), "a changed manifest is accepted");
+            let changed = Manifest::parse(&signed, PRODUCT, &TRUSTED);
+            assert!(changed.is_err(), "a changed manifest is accepted: {changed:?}");
         }
         Err(message) => assert_is_line(&message),
     }

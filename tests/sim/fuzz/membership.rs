@@ -61,7 +61,9 @@ pub fn messages(bytes: &[u8]) {
             let body: Value = serde_json::from_slice(&opened[1..]).expect("JSON");
             assert!(body["report"].is_null() || node.membership.ledger().is_member(sender.node_id()), "{body}");
         }
-        assert!(has_member_spoken || node.valid_statements() == before, "an outsider has changed the ledger");
+        if !has_member_spoken {
+            assert_eq!(node.valid_statements(), before, "an outsider has changed the ledger");
+        }
 
         let status = node.membership.status();
         for line in status.problems().iter().map(ToString::to_string).chain(status.notes()) {
@@ -163,7 +165,8 @@ impl Node {
     /// Sends a request, first without its seal. Returns the response to the sealed one.
     fn request(&mut self, sender: &Identity, request: &str) -> Vec<u8> {
         let plain = [&[REQUEST], self.complete(sender, request).as_bytes()].concat();
-        assert!(self.handle(Event::Request(0, plain.clone())).is_empty(), "a request without a seal is answered");
+        let unsealed_answer = self.handle(Event::Request(0, plain.clone()));
+        assert!(unsealed_answer.is_empty(), "a request without a seal is answered: {unsealed_answer:?}");
         let sealed = sealed::seal(sender, NODES[0].wireguard_key(), &[0; 32], &plain).expect("a strong key");
         self.handle(Event::Request(0, [vec![REQUEST], sealed].concat()))
     }

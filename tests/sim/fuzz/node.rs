@@ -100,7 +100,7 @@ pub fn nodes(bytes: &[u8]) {
             drain(&mut node, &mut rng, now, &mut conn_ids);
             conn_ids.iter().for_each(|conn_id| read_output(&mut node, *conn_id));
             ticks += 1;
-            assert!(ticks < 5, "the deadline stays in the past: a busy loop");
+            assert!(ticks < 5, "the deadline stays in the past after {ticks} ticks: a busy loop");
         }
     }
     assert!(node.serf().member(node.name()).is_some(), "a node is a member of its own cluster");
@@ -111,7 +111,7 @@ fn drain(node: &mut Node, rng: &mut Lcg, now: Time, conn_ids: &mut Vec<Connectio
     let mut count = 0;
     while let Some(action) = node.next() {
         count += 1;
-        assert!(count < 100_000, "no end");
+        assert!(count < 100_000, "no end after {count} actions");
         match action {
             Action::Send { bytes, .. } => {
                 assert!(!bytes.is_empty());
@@ -138,6 +138,6 @@ fn read_output(node: &mut Node, conn_id: ConnectionId) {
         let count = node.output(conn_id).len();
         node.wrote(conn_id, count);
         rounds += 1;
-        assert!(rounds < 1_000_000, "no end");
+        assert!(rounds < 1_000_000, "no end after {rounds} rounds");
     }
 }

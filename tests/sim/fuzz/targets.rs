@@ -198,7 +198,7 @@ pub fn values(bytes: &[u8]) {
 
     if let Some(span) = duration::parse(&text) {
         assert!(span <= Duration::from_secs(365 * 24 * 3600), "{span:?}");
-        assert!(!duration::short(span).is_empty());
+        assert!(!duration::short(span).is_empty(), "{span:?}");
     }
 
     let _ = size::parse(&text);

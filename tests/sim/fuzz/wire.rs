@@ -38,7 +38,8 @@ pub fn packets(bytes: &[u8]) {
     check_serf_round_trip(bytes);
 
     // No input can be valid for a key that the fuzzer does not know.
-    assert!(packet::decode(bytes, &keyed).is_err(), "a packet is accepted without its key");
+    let without_key = packet::decode(bytes, &keyed);
+    assert!(without_key.is_err(), "a packet is accepted without its key: {without_key:?}");
     let Ok(packet) = packet::decode(bytes, &layers) else { return };
     assert!(packet.messages.len() + packet.broken <= 255, "{} and {} broken", packet.messages.len(), packet.broken);
     for message in &packet.messages {
@@ -79,7 +80,10 @@ pub fn streams(bytes: &[u8]) {
     }
     let refused = Incoming::<Request>::new().feed(bytes, &keyed);
     // A direct request needs no key: `node-agent` checks it.
-    assert!(matches!(refused, Ok(None | Some(Request::Direct(_))) | Err(_)), "a stream is accepted without its key");
+    assert!(
+        matches!(refused, Ok(None | Some(Request::Direct(_))) | Err(_)),
+        "a stream is accepted without its key: {refused:?}"
+    );
 }
 
 type Fed<T> = Result<Option<T>, Refusal>;

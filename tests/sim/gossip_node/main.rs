@@ -425,7 +425,7 @@ fn clients_without_the_secret_lock_no_other_client_out() {
 
     for client in [first, last] {
         world.client_send(0, client, stats);
-        assert!(world.client_received(0, client).windows(12).any(|window| window == b"health_score"));
+        kit::assert_contains(String::from_utf8_lossy(world.client_received(0, client)), "health_score");
     }
 
     let node = world.hosts[0].node.as_ref().expect("it runs");

@@ -39,7 +39,8 @@ pub fn gather(seed: u64, nodes: usize) -> Duration {
 
     let took = world.until(10 * MINUTE, World::is_settled).expect("all know all");
     assert!(world.is_consistent());
-    assert!(world.log.iter().all(|line| line.change == Change::Joined), "no member is lost on the way");
+    let loss = world.log.iter().find(|line| line.change != Change::Joined);
+    assert!(loss.is_none(), "a member is lost on the way: {loss:?}");
     took
 }
 
@@ -99,10 +100,8 @@ pub fn kill(seed: u64, nodes: usize, host: bool) -> [Duration; 2] {
 
     world.until(5 * MINUTE, World::is_settled).expect("every node knows it");
     assert!(world.is_consistent());
-    assert!(
-        world.log.iter().all(|line| (line.change, line.subject) == (Change::Failed, victim)),
-        "no other member fails"
-    );
+    let unexpected = world.log.iter().find(|line| (line.change, line.subject) != (Change::Failed, victim));
+    assert!(unexpected.is_none(), "no other member fails: {unexpected:?}");
     let first = world.log.first().expect("a member hears of it").at;
     // memberlist's lower bound: a probe must fail, and then the suspicion must time out.
     assert!(first.since(killed) >= world.profile.suspicion_min(nodes), "{:?}", first.since(killed));
@@ -144,10 +143,8 @@ pub fn leave(seed: u64, nodes: usize) -> [Duration; 2] {
     world.kill(chosen);
     world.pass(MINUTE);
     assert!(world.is_consistent());
-    assert!(
-        world.log.iter().all(|line| (line.change, line.subject) == (Change::Left, chosen)),
-        "it left and did not fail"
-    );
+    let unexpected = world.log.iter().find(|line| (line.change, line.subject) != (Change::Left, chosen));
+    assert!(unexpected.is_none(), "it left and did not fail: {unexpected:?}");
     [known, departed]
 }
 
@@ -175,7 +172,8 @@ pub fn come_back(seed: u64, nodes: usize, after: Duration) -> Duration {
         if others().all(|node| has_new_tags(world.seen(node, chosen))) {
             break;
         }
-        assert!(world.now.since(began) < 3 * MINUTE, "every node knows the new one");
+        let waited = world.now.since(began);
+        assert!(waited < 3 * MINUTE, "not every node knows the new one after {waited:?}");
     }
 
     let took = world.now.since(began);

@@ -560,7 +560,7 @@ impl World {
         let size: usize = parts.iter().map(|part| part.len() + 2).sum();
         let size = if parts.len() == 1 { size - 2 } else { size + 2 };
         assert!(!parts.is_empty());
-        assert!(parts.iter().all(|part| !part.is_empty()));
+        assert_eq!(parts.iter().position(|part| part.is_empty()), None, "an empty part");
         assert!(size <= 1400, "{size} bytes");
         self.traffic.bytes += size as u64;
         let lost = self.lost();

@@ -226,7 +226,7 @@ impl Cluster {
         self.world.handle(at, Event::Leave);
         let limit = self.world.now + MINUTE;
         while self.world.hosts[at].exit.is_none() {
-            assert!(self.world.now < limit, "a leave takes seconds");
+            assert!(self.world.now < limit, "a leave takes seconds, but node {at} still runs at {:?}", self.world.now);
             self.pass(TURN_INTERVAL);
         }
         self.kill(at);
@@ -358,7 +358,7 @@ impl Cluster {
             // A node that has restarted in isolation does not know any failed member either.
             let node = self.world.hosts[operator].node.as_ref().expect("it runs");
             let forgotten = node.serf().members().all(|member| member.status == Status::Alive);
-            assert!(forgotten || hours < 24, "gossip forgets after a day");
+            assert!(forgotten || hours < 24, "gossip has not forgotten after {hours} hours");
             let changed = self.rotate(operator);
             let is_apart = |at: &&usize| self.world.hosts[**at].side != self.world.hosts[operator].side;
             let has_majority = 2 * homes.iter().filter(is_apart).count() < nodes;

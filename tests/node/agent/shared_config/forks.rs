@@ -55,7 +55,8 @@ fn the_end_of_a_conflict_brings_no_removed_key_back() {
     let (first, removal) = handover();
     let ending =
         |letters| signed(&first, 'B', &file(letters, "# both"), |it| it.ends = [removal.links[1].digest()].into());
-    assert!(matches!(offer(&mut history_with(&removal), &ending("AB")), Err(Refusal::Concurrent { .. })));
+    let offered = offer(&mut history_with(&removal), &ending("AB"));
+    assert!(matches!(offered, Err(Refusal::Concurrent { .. })), "{offered:?}");
     assert_eq!(offer(&mut history_with(&removal), &ending("BC")), Ok(()));
 }
 
@@ -65,7 +66,7 @@ fn the_end_of_a_conflict_brings_no_removed_key_back() {
 fn assert_harmless(history: &History, chain: &Chain) {
     match offer(&mut history.clone(), chain) {
         Err(Refusal::Concurrent { removed, .. }) => assert!(removed.is_disjoint(&history.trusted(b""))),
-        result => assert!(result.is_err()),
+        result => assert_ne!(result, Ok(())),
     }
 }
 

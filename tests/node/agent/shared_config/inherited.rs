@@ -38,7 +38,7 @@ fn stored(own: &[u8], shared: &str) -> Vec<u8> {
     }
     let parsed = NodeYaml::parse(&stored);
     assert_eq!(joined(&[parsed.mistakes, parsed.warnings].concat()), "");
-    assert!(state.mirrored().is_none());
+    assert_eq!(state.mirrored().as_deref().map(String::from_utf8_lossy), None);
     assert!(at(&stored, "/virtual_ip").is_null());
     stored
 }
@@ -116,7 +116,7 @@ fn an_edited_value_overrides_until_it_is_deleted() {
     assert_eq!([source(&image()), source(&following)], ["cluster.yaml"; 2]);
     let note = |own: &[u8]| origins::replaced(own, &Layer::new(&file("A", WEB)));
     assert!(note(&image()).is_some_and(|it| it.contains("replaces firewall.allow of")), "{:?}", note(&image()));
-    assert!(note(&following).is_none());
+    assert_eq!(note(&following), None);
 
     for (start, ports) in [(image(), json!([22, 80])), (following.clone(), json!([22])), (following, json!([22, 25]))] {
         // The owner edits the list in node.yaml, and then cluster.yaml changes four times.

@@ -82,7 +82,7 @@ fn a_removed_key_cannot_undo_its_removal() {
 
     // A machine that has missed the removal accepts no version that A signs after it. If that machine has followed a
     // fork by A, it gives the fork up for the removal.
-    assert!(offer(&mut history_with(&first), &next(&second, 'A', "AB")).is_err());
+    assert_ne!(offer(&mut history_with(&first), &next(&second, 'A', "AB")), Ok(()));
     assert_eq!(offer(&mut history_with(&next(&first, 'A', "AB")), &second), Ok(()));
 }
 
@@ -108,9 +108,10 @@ fn a_holder_of_the_cluster_key_cannot_change_a_version() {
     assert_eq!(offer(&mut history_with(&first), &large), Err(Refusal::Invalid));
 
     for mut history in [History::default(), history_with(&first)] {
-        assert!(matches!(offer(&mut history, &next(&first, 'X', "ABX")), Err(Refusal::Untrusted { .. })));
+        let offered = offer(&mut history, &next(&first, 'X', "ABX"));
+        assert!(matches!(offered, Err(Refusal::Untrusted { .. })), "{offered:?}");
     }
-    assert!(offer(&mut History::default(), &next(&Chain::default(), 'X', "AX")).is_err());
+    assert_ne!(offer(&mut History::default(), &next(&Chain::default(), 'X', "AX")), Ok(()));
 }
 
 #[test]
@@ -118,13 +119,13 @@ fn a_machine_catches_up_beyond_the_start_of_the_chain_and_in_another_cluster() {
     let (first, second) = handover();
     let mut history = history_with(&first);
     assert_eq!(offer(&mut history, &grown_to_limit(second.clone(), 'B', "B")), Ok(()));
-    assert!(offer(&mut history, &second).is_err());
+    assert_ne!(offer(&mut history, &second), Ok(()));
     assert_eq!(history.extended(&first.links[0], "").links.len(), MAX_LINKS);
 
     let office =
         |letter, letters| signed(&Chain::default(), letter, &file(letters, ""), |it| it.cluster = "office".to_owned());
     assert_eq!(offer(&mut history, &office('B', "BC")), Err(Refusal::OtherCluster));
-    assert!(history.accept(office('A', "A"), &cluster("office"), &node_yaml("A", "")).is_err());
+    assert_ne!(history.accept(office('A', "A"), &cluster("office"), &node_yaml("A", "")), Ok(()));
     assert_eq!(history.accept(office('B', "BC"), &cluster("office"), &node_yaml("A", "")), Ok(()));
 }
 
@@ -155,13 +156,15 @@ fn node_yaml_overrides_all_but_the_keys() {
     assert!(
         problems.iter().any(|it| it.text.starts_with("node.yaml overrides k3s.server.a, virtual_ip of cluster.yaml"))
     );
-    assert!(State::booted_with(&node_yaml("A", "firewall: {allow: [22]}"), Some(layer.clone())).problems().is_empty());
+    let without_overrides =
+        State::booted_with(&node_yaml("A", "firewall: {allow: [22]}"), Some(layer.clone())).problems();
+    assert!(without_overrides.is_empty(), "{without_overrides:?}");
 
     // An older image reads only node.yaml, and a clash of the two files must not bring the old key back.
     assert_eq!(letters(&layer.mirrored(&own).expect("other keys")), "B");
 
     let clashing = node_yaml("A", "network: {address: 10.0.0.50/24}");
-    assert!(layer.below(&clashing).is_err());
+    assert_eq!(layer.below(&clashing).ok().as_deref().map(String::from_utf8_lossy), None);
     assert_eq!(letters(&shared_config::effective(&clashing, Some(&layer))), "B");
 
     for (text, mistake) in [

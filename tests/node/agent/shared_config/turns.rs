@@ -247,7 +247,7 @@ fn a_failed_password_stays_stopped_and_the_commands_say_so() {
 fn an_edit_gets_a_warning_until_every_machine_has_passed_its_trial() {
     let mut machine = Machine::new();
     assert!(machine.begins_trial_within(60));
-    assert!(matches!(machine.view.pending, Some((_, Obstacle::Trial))));
+    assert!(matches!(machine.view.pending, Some((_, Obstacle::Trial))), "{:?}", machine.view.pending);
     for again in [file("A", FIREWALL), file("A", &format!("{FIREWALL}\n{OPTION}"))] {
         let warning = machine.warning(&again);
         assert!(warning.contains("no result from this machine yet"), "{warning}");
@@ -281,7 +281,7 @@ fn a_confirmed_firewall_stays_while_an_option_of_k3s_waits() {
 
     machine.run(60);
     assert!(has(&machine.state, "tpyo"));
-    assert!(machine.history.pending().is_none());
+    assert_eq!(machine.history.pending(), None);
 }
 
 #[test]
@@ -326,7 +326,7 @@ fn a_failed_trial_also_rolls_back_a_second_edit_unless_it_changes_a_login() {
         machine.state.stored(second);
 
         machine.run(600);
-        assert!(machine.state.confirmed() == kept.as_slice());
+        assert_eq!(machine.state.confirmed(), kept.as_slice());
     }
 }
 

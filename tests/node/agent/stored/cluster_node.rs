@@ -96,7 +96,7 @@ fn an_expelled_node_stays_expelled() {
 #[test]
 fn a_server_announces_its_stored_vote() {
     let node = Release("0.1.0b").copy("vote");
-    assert!(k3s::Election::new(&node::Paths::new(node.0.clone()), "another", "node1", 3).is_ok());
+    k3s::Election::new(&node::Paths::new(node.0.clone()), "another", "node1", 3).expect("an election");
     assert_eq!(node.text("var/lib/cluster-os/k3s-tag"), "3CfJAFyGB\n");
 }
 

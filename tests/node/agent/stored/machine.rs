@@ -89,7 +89,7 @@ fn a_signed_cluster_yaml_stays_in_force_and_a_new_machine_accepts_it() {
         assert_eq!(history.chain().file, content);
 
         let cluster = shared_config::cluster(&release.paths()).expect("a cluster");
-        assert!(History::default().accept(history.chain().clone(), &cluster, content.as_bytes()).is_ok());
+        assert_eq!(History::default().accept(history.chain().clone(), &cluster, content.as_bytes()), Ok(()));
     }
 }
 

@@ -77,6 +77,6 @@ pub fn publish(cluster: &Cluster, number: u8, laptop: &Laptop, arguments: &[&str
     assert!(said.contains("is applied on this machine, on trial"), "{said}");
     let paths = Paths::new(node.root.clone());
     let lock = Lock::take(&paths).expect("the lock");
-    assert!(shared_config::confirm(&paths, &lock, &mut lock.load().expect("the state")).is_ok());
+    shared_config::confirm(&paths, &lock, &mut lock.load().expect("the state")).expect("confirmed");
     said
 }

@@ -173,7 +173,8 @@ fn the_cost_at_rest() {
     eprint!("{}", with_features[1].cli(&["nodes"]).1);
     fs::remove_dir_all(directory).expect("removed");
 
-    assert!(nodes_where(&|it| history(&paths(it)).in_force().is_none()).is_empty(), "cluster.yaml is not in force");
+    let lacking = nodes_where(&|it| history(&paths(it)).in_force().is_none());
+    assert!(lacking.is_empty(), "cluster.yaml is not applied on {lacking:?}");
     assert_eq!(keepers.len(), 2, "{}", with_features[1].log());
     assert!(heartbeats() > usize::from(minutes / 6), "the heartbeat has stopped after {}", heartbeats());
     assert_eq!(receiver.requests().len(), heartbeats(), "the cluster was not at rest: {:?}", receiver.requests());

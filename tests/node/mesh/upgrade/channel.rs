@@ -133,7 +133,9 @@ fn a_channel_upgrades_all_machines_but_only_with_a_signed_release_whose_pods_run
     let is_done =
         |machines: &[Machine]| machines.iter().any(|it| it.status().contains("the upgrade to 3 is done: 3 of 3"));
     run_until(&machines, "a rollout", |all| versions(all) == ["3"; 3] && is_done(all));
-    assert!(machines.iter().all(|machine| ledger(machine)["barred"] == json!(["2"])));
+    for machine in &machines {
+        assert_eq!(ledger(machine)["barred"], json!(["2"]));
+    }
     assert_eq!(boots(), before.map(|count| count + 1));
     for machine in &machines {
         kit::assert_lacks(machine.console() + &machine.status(), "secret");

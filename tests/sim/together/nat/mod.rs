@@ -290,7 +290,7 @@ fn a_former_relay_cannot_return_by_replaying_notes() {
     [one, other].into_iter().for_each(|node| sites.restart_agent(node));
     sites.run(5_000);
     for _ in 0..10 {
-        assert!(sites.replay_notes(server) > 0);
+        assert_ne!(sites.replay_notes(server), 0);
         assert_eq!([sites.next_hop(one, other), sites.next_hop(other, one)], [Some(other), Some(one)]);
         assert_eq!(sites.lost_ms(one, other, 500), 0);
     }

@@ -114,7 +114,8 @@ fn a_planted_identity_is_listed_and_a_member_until_it_is_expelled_too() {
         scenario.pass(10 * SECOND)?;
         assert!(scenario.expel(0, 3)?);
         let nodes = scenario.cluster.agents[0].reconciler.membership().progress().nodes;
-        assert!(nodes.iter().any(|node| node.node_id == *scenario.id(planted)));
+        let node_ids: Vec<_> = nodes.iter().map(|node| &node.node_id).collect();
+        assert!(node_ids.contains(&scenario.id(planted)), "{node_ids:?}");
         scenario.await_one_key(&[0, 1, 2, planted])?;
         scenario.conclude()
     });
@@ -135,7 +136,7 @@ fn a_node_that_gossip_has_forgotten_can_be_expelled() {
         scenario.pass(20 * SECOND)?;
 
         let gossip = scenario.cluster.world.hosts[0].node.as_ref().expect("it runs");
-        assert!(gossip.serf().member(&name(3)).is_none());
+        assert_eq!(gossip.serf().member(&name(3)), None);
         assert!(scenario.expel(0, 3)?);
 
         scenario.boot(3);
@@ -294,7 +295,8 @@ fn a_node_with_a_superseded_key_says_so_although_it_is_not_alone() {
         scenario.power_off(2);
         scenario.partition(&[first, second], 0);
         scenario.pass(MINUTE)?;
-        assert!(matches!(scenario.status(first).standing, Standing::Superseded { .. }));
+        let standing = scenario.status(first).standing;
+        assert!(matches!(standing, Standing::Superseded { .. }), "{standing:?}");
         Ok(())
     });
 }

@@ -162,7 +162,11 @@ impl World {
         if post.items.iter().any(|item| item.news == News::Reminder) {
             let may_not_know =
                 audit.disturbed >= audit.reminded || audit.parted.was_true_since(audit.reminded - MAX_AGE_SECS);
-            assert!(now + MAX_DELAY_SECS >= audit.reminded + DAY || may_not_know, "two reminders in one day");
+            assert!(
+                now + MAX_DELAY_SECS >= audit.reminded + DAY || may_not_know,
+                "two reminders in one day: at {} and {now}",
+                audit.reminded
+            );
             audit.reminded = now;
         }
 

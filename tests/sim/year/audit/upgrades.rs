@@ -198,13 +198,15 @@ impl World {
         let Attempt { node, version, .. } = attempt;
         self.log(NAMES[coordinator], format_args!("upgrades {node} to {version}"));
         assert!(self.calendar.is_in_window(index(node), self.now), "a turn begins outside of the machine's window");
-        assert!(self.now >= self.releases[version].1 + self.calendar.wait_secs, "the release has not waited");
+        let due = self.releases[version].1 + self.calendar.wait_secs;
+        assert!(self.now >= due, "the release has not waited: it is {}, not {due}", self.now);
 
         for ((at, _), rollback) in self.audit.upgrades.rollbacks.iter().filter(|((_, failed), _)| failed == version) {
             let is_second_try = *at == index(node) && rollback.count == 1;
             let has_passed = rollback.count == 1 && self.machines[*at].image.as_ref() == Some(version);
             assert!(is_second_try || has_passed, "it was rolled back before");
-            assert!(self.now >= self.audit.upgrades.turns[*at] + DAY || rollback.is_retried, "the second try is early");
+            let retry_due = self.audit.upgrades.turns[*at] + DAY;
+            assert!(self.now >= retry_due || rollback.is_retried, "the second try is {} s early", retry_due - self.now);
         }
         for (_, rollback) in self.audit.upgrades.rollbacks.iter_mut().filter(|((_, failed), _)| failed == version) {
             rollback.is_retried = true;
@@ -263,6 +265,6 @@ impl World {
         let tried = upgrades.tried.entry(version.clone()).or_default();
         tried.insert(at);
         let may_be_first = !self.machines[at].is_server || !has_agent || has_failed || self.is_attended;
-        assert!(tried.len() > 1 || may_be_first, "a server is the first");
+        assert!(tried.len() > 1 || may_be_first, "a server is the first: {tried:?}");
     }
 }

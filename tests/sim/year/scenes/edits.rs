@@ -74,7 +74,8 @@ fn a_broken_minor_version_stays_on_one_server() {
     world.edit(Edit::BrokenMinor);
     assert_eq!(world.victims(), 1);
     assert_eq!(world.all().filter(|at| world.is_ready(*at)).count(), 3);
-    assert!(world.inbox.told.iter().any(|told| told.item.subject.kind == Kind::K3sBinary));
+    let kinds: Vec<_> = world.inbox.told.iter().map(|told| &told.item.subject.kind).collect();
+    assert!(kinds.contains(&&Kind::K3sBinary), "{kinds:?}");
 }
 
 #[test]

@@ -29,7 +29,7 @@ impl World {
     fn pass_until(&mut self, is_reached: impl Fn(&World) -> bool) {
         let deadline = self.now + DAY;
         while !is_reached(self) {
-            assert!(self.now < deadline, "the scene does not reach its next state");
+            assert!(self.now < deadline, "the scene has not reached its next state at {}", self.now);
             self.pass(1);
         }
     }

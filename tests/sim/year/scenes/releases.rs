@@ -398,7 +398,9 @@ fn two_servers_that_cannot_count_etcd_are_left_out() {
     world.machines.iter_mut().for_each(|machine| machine.script.cannot_count_etcd = true);
     world.release(Quality::Good);
     assert_eq!(world.versions(), [0, 0, 1]);
-    assert!(world.machines[..2].iter().all(|machine| machine.disk.soak.is_none()));
+    for machine in &world.machines[..2] {
+        assert_eq!(machine.disk.soak, None);
+    }
 }
 
 #[test]

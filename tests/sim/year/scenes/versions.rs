@@ -204,7 +204,7 @@ fn a_stuck_peer_holds_up_settings_only_for_a_while_and_never_a_login() {
     world.machines[0].script.seems_busy = true;
     world.publish(1, b'A', b"AB", FIREWALL);
     assert_eq!(world.logins(), ["AB"; 3]);
-    assert!(world.machines[2].system().active.values.ports.is_empty());
+    assert_eq!(world.machines[2].system().active.values.ports, Vec::<u64>::new());
 
     world.pass(20 * MINUTE);
     assert_eq!(world.machines[2].system().active.values.ports, [22]);

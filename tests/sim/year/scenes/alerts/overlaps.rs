@@ -72,7 +72,9 @@ fn a_finding_that_is_crowded_out_of_a_full_answer_gets_no_recovery() {
         *house.health(1) = health_with(units.chain([full_disk()]));
         house.play(10 * MINUTE);
     }
-    assert!(house.take_news().iter().all(|(news, ..)| *news == News::Fault));
+    for (news, kind, at) in house.take_news() {
+        assert_eq!(news, News::Fault, "{kind:?} of machine {at}");
+    }
 }
 
 #[test]

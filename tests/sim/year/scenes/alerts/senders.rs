@@ -212,7 +212,9 @@ fn failed_posts_are_retried_with_backoff_and_stop_the_heartbeat() {
     assert!((30..=3 * 40).contains(&house.inbox.attempts.len()), "{}", house.inbox.attempts.len());
     assert!(statuses(&house).iter().all(|status| status.findings()[0].text.contains("fail: no route")));
     // A heartbeat would have failed like the posts.
-    assert!(statuses(&house).iter().all(|status| status.heartbeat_failure.is_none()));
+    for status in statuses(&house) {
+        assert_eq!(status.heartbeat_failure, None);
+    }
 
     house.set_outcome(&Outcome::Delivered);
     house.inbox.heartbeats.clear();
@@ -221,7 +223,9 @@ fn failed_posts_are_retried_with_backoff_and_stop_the_heartbeat() {
     assert!(!house.inbox.heartbeats.is_empty());
 
     house.play(61 * MINUTE);
-    assert!(statuses(&house).iter().all(|status| status.findings().is_empty()));
+    for status in statuses(&house) {
+        assert_eq!(status.findings(), []);
+    }
 }
 
 #[test]
