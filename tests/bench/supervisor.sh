@@ -14,7 +14,7 @@ set -euo pipefail
 . "$(dirname "${BASH_SOURCE[0]}")/../kit/network.sh"
 trap 'rm -rf "$checks"' EXIT
 
-has_all() { [ "$(wc -l </run/starts)" = 10 ]; }
+have_all_started() { [ "$(wc -l </run/starts)" = 10 ]; }
 
 # Prints the microseconds of 100 calls.
 time_calls() {
@@ -59,7 +59,7 @@ END
     unshare -pf --kill-child --mount-proc bash -c 'echo ${EPOCHREALTIME/./} >began; exec "$@"' - "${@:3}" supervisord.conf >out 2>&1 &
     # Polling would compete with the start.
     sleep 3
-    within 30 has_all
+    within 30 have_all_started
 
     sample 'time to the first start, µs' $(($(sort -n starts | sed -n 1p) - $(<began)))
     init=$(pgrep -P $!) pids=$(pgrep -P "$init")

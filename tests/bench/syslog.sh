@@ -14,8 +14,8 @@ set -euo pipefail
 trap 'rm -rf "$checks"' EXIT
 messages=${BENCH_MESSAGES:-20000}
 
-# `has_all FILE` succeeds if FILE has every message.
-has_all() { [ "$(grep -c 'app: ' "$1")" = "$messages" ]; }
+# `has_all_messages FILE` succeeds if FILE has every message.
+has_all_messages() { [ "$(grep -c 'app: ' "$1")" = "$messages" ]; }
 
 # `send PROGRAM ROLE FILE` sends the messages, and prints the sample to descriptor 3.
 send() {
@@ -24,7 +24,7 @@ send() {
     local from=${EPOCHREALTIME/[.,]/} micros
     logger -t app </run/messages
     micros=$((${EPOCHREALTIME/[.,]/} - from))
-    within 10 has_all "$3"
+    within 10 has_all_messages "$3"
     printf '{"table":"/dev/log","row":"time per message, ns","program":"%s","role":"%s","samples":[%d]}\n' \
         "$1" "$2" $((micros * 1000 / messages)) >&3
 }

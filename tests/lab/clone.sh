@@ -33,12 +33,12 @@ clone=$scratch/clone programs=$scratch/programs tools=$scratch/tools
 mkdir "$clone" "$programs" "$tools"
 cp -R "$repo"/{images,rootfs,Cargo.toml,LICENSE} "$clone"
 
-# `program FILE...` writes the script on standard input to each FILE, and makes it executable.
-program() { tee "$@" >/dev/null && chmod 700 "$@"; }
+# `write_programs FILE...` writes the script on standard input to each FILE, and makes it executable.
+write_programs() { tee "$@" >/dev/null && chmod 700 "$@"; }
 
 # --- modes ---------------------------------------------------------------------------------------------------------
 
-program "$programs"/{clusteros-init,logd,initctl,gossipd,node-agent} <<<'#!/bin/sh'
+write_programs "$programs"/{clusteros-init,logd,initctl,gossipd,node-agent} <<<'#!/bin/sh'
 
 # Checks that other users can read all files of the images and execute their programs. The exceptions are /root and the
 # files in /etc/cluster-os.
@@ -55,21 +55,21 @@ open_to_others() {
 
 # --- by sudo, in German --------------------------------------------------------------------------------------------
 
-program "$tools"/{cc,cpio,depmod,aarch64-linux-gnu-gcc,x86_64-linux-gnu-gcc} <<<'#!/bin/sh'
-program "$tools/cargo" <<<$'#!/bin/sh\nmkdir -p target/release && exit 101'
-program "$tools/rustc" <<'END'
+write_programs "$tools"/{cc,cpio,depmod,aarch64-linux-gnu-gcc,x86_64-linux-gnu-gcc} <<<'#!/bin/sh'
+write_programs "$tools/cargo" <<<$'#!/bin/sh\nmkdir -p target/release && exit 101'
+write_programs "$tools/rustc" <<'END'
 #!/bin/sh
 if [ "$1" = --version ]; then echo "rustc ${RUST:-1.100.0}"; else echo "${0%/*}"; fi
 END
-program "$tools/docker" <<<$'#!/bin/sh\n[ -z "${ENGINE_IS_OFF:-}" ]'
+write_programs "$tools/docker" <<<$'#!/bin/sh\n[ -z "${ENGINE_IS_OFF:-}" ]'
 touch "$tools/libstd-0.rlib"
-program "$tools/apt-cache" <<'END'
+write_programs "$tools/apt-cache" <<'END'
 #!/bin/sh
 if [ "$LC_ALL" = C ]; then word=Depends; else word='Hängt ab von'; fi
 printf 'linux-image-cloud-amd64\n  %s: linux-image-9-cloud-amd64\n' "$word"
 END
-program "$tools/apt-get" <<<$'#!/bin/sh\n[ "$1" != download ] || touch "$2.deb"'
-program "$tools/dpkg" <<'END'
+write_programs "$tools/apt-get" <<<$'#!/bin/sh\n[ "$1" != download ] || touch "$2.deb"'
+write_programs "$tools/dpkg" <<'END'
 #!/bin/sh
 if [ "$1" = --print-architecture ]; then echo amd64 && exit; fi
 mkdir -p "$3/boot" "$3/lib/modules/9" && touch "$3/boot/vmlinuz-9" "$3/lib/modules/9/modules.dep"

@@ -48,23 +48,23 @@ mkdir -p "$LAB_STATE"
 # --- querying the nodes --------------------------------------------------------------------------------------------
 
 on_container() { docker exec "cluster-os-node$1" "${@:2}"; }
-identity() { on_container "$1" cat /var/lib/cluster-os/identity.json | jq -er .node_id; }
-# `mesh K` prints the node's mesh address, with the command that the tests of ClusterOS use.
-mesh() { on_container "$1" ip address show wg0 | sed -n 's,^ *inet \([0-9.]*\)/.*,\1,p'; }
+node_id_in_container() { on_container "$1" cat /var/lib/cluster-os/identity.json | jq -er .node_id; }
+# `wg0_address K` prints the node's mesh address, with the command that the tests of ClusterOS use.
+wg0_address() { on_container "$1" ip address show wg0 | sed -n 's,^ *inet \([0-9.]*\)/.*,\1,p'; }
 health() { docker inspect --format '{{.State.Health.Status}}' "cluster-os-node$1"; }
-health_is() { [ "$(health "$1")" = "$2" ]; }
+docker_health_is() { [ "$(health "$1")" = "$2" ]; }
 # `all_become SECONDS STATE K...` waits up to SECONDS for each of these nodes to reach the Docker health status STATE.
 all_become() {
     local limit=$1 state=$2 k
     shift 2
     for k; do
-        within "$limit" health_is "$k" "$state" ||
+        within "$limit" docker_health_is "$k" "$state" ||
             because "node$k is $(health "$k"), not $state: $(docker inspect --format '{{(index .State.Health.Log 0).Output}}' "cluster-os-node$k" | tail -n 2)" || return
     done
 }
-logs() { docker logs "cluster-os-node$1" 2>&1; }
+container_log() { docker logs "cluster-os-node$1" 2>&1; }
 # `logs_say K PATTERN` succeeds if node K's log matches PATTERN. With grep -q, docker would fail with SIGPIPE.
-logs_say() { logs "$1" | grep -E -- "$2" >/dev/null; }
+logs_say() { container_log "$1" | grep -E -- "$2" >/dev/null; }
 
 # --- the image `command` -------------------------------------------------------------------------------------------
 
@@ -139,7 +139,7 @@ old_suite() {
         on_container "$k" /usr/local/bin/node-agent --version || because "node$k has no node-agent" || return
         on_container "$k" node-agent info || because "node-agent info fails on node$k" || return
         on_container "$k" test -f /var/lib/cluster-os/identity.json || because "node$k has no identity" || return
-        id=$(identity "$k") || because "node$k has no id" || return
+        id=$(node_id_in_container "$k") || because "node$k has no id" || return
         [[ " ${ids[*]} " != *" $id "* ]] || because "node$k has the id of another" || return
         ids+=("$id")
         on_container "$k" test -f /etc/cluster-os/node.yaml || because "node$k has no node.yaml" || return
@@ -147,7 +147,7 @@ old_suite() {
         on_container "$k" ip link show wg0 || because "node$k has no wg0" || return
         on_container "$k" wg show wg0 | grep '^interface: wg0' || because "wg show fails on node$k" || return
         for to in "${nodes[@]}"; do
-            on_container "$k" ping -c 1 "$(mesh "$to")" >/dev/null ||
+            on_container "$k" ping -c 1 "$(wg0_address "$to")" >/dev/null ||
                 because "node$k does not reach node$to by wg0" || return
         done
     done
@@ -178,7 +178,7 @@ prefixes() {
 
 signal_shows_the_table() {
     local before
-    before=$(logs 2 | wc -l)
+    before=$(container_log 2 | wc -l)
     docker kill --signal USR1 cluster-os-node2 || return
     within "$generous" table_came "$before" || because "no table came" || return
 
@@ -189,7 +189,7 @@ signal_shows_the_table() {
     all_become "$generous" healthy 2
 }
 has_restarted() { [ "$(docker inspect --format '{{.State.StartedAt}}' "cluster-os-node$1")" != "$2" ]; }
-table_came() { logs 2 | tail -n "+$(($1 + 1))" | grep -E 'gossip +up ' >/dev/null; }
+table_came() { container_log 2 | tail -n "+$(($1 + 1))" | grep -E 'gossip +up ' >/dev/null; }
 
 clean_stop() {
     local began=$SECONDS
@@ -198,7 +198,7 @@ clean_stop() {
     [ "$(docker inspect --format '{{.State.Status}} {{.State.ExitCode}}' cluster-os-node3)" = "exited 0" ] ||
         because "it is $(docker inspect --format '{{.State.Status}} {{.State.ExitCode}}' cluster-os-node3)" || return
     [ $((SECONDS - began)) -lt 10 ] || because "it took $((SECONDS - began)) s" || return
-    logs_say 3 'everything is down after' || because "its last line is $(logs 3 | tail -n 1)" || return
+    logs_say 3 'everything is down after' || because "its last line is $(container_log 3 | tail -n 1)" || return
     docker start cluster-os-node3
 }
 
@@ -214,10 +214,10 @@ status_names_a_dead_node() {
 
 restart_keeps() {
     local before after
-    before="$(identity 4) $(mesh 4)"
+    before="$(node_id_in_container 4) $(wg0_address 4)"
     docker restart cluster-os-node4 || return
     all_become "$generous" healthy 3 4 || return
-    after="$(identity 4) $(mesh 4)"
+    after="$(node_id_in_container 4) $(wg0_address 4)"
     [ "$before" = "$after" ] || because "it was $before and is $after" || return
     full_mesh
 }
@@ -252,7 +252,7 @@ cut_off() {
         --env NODE_JOIN=10.90.0.10:7946 --env "CLUSTER_AUTH_KEY=$(<"$LAB_STATE/cluster.key")" \
         --health-interval 3s --health-start-period 60s cluster-os-node:latest || return
     all_become "$generous" healthy 7 || return
-    node7_before="$(identity 7) $(mesh 7)"
+    node7_before="$(node_id_in_container 7) $(wg0_address 7)"
     docker network disconnect cluster-os_cluster_net cluster-os-node7 || return
     cut_at=$SECONDS
 }
@@ -265,8 +265,8 @@ cut_off_shows() {
     health_says 7 'no verified peer is alive: unable to join 10.90.0.10: |no tunnel to any of' || return
     docker network connect cluster-os_cluster_net cluster-os-node7 || return
     all_become "$generous" healthy 7 || return
-    [ "$(identity 7) $(mesh 7)" = "$node7_before" ] ||
-        because "it was $node7_before and is $(identity 7) $(mesh 7)" || return
+    [ "$(node_id_in_container 7) $(wg0_address 7)" = "$node7_before" ] ||
+        because "it was $node7_before and is $(node_id_in_container 7) $(wg0_address 7)" || return
     docker rm --force cluster-os-node7
 }
 health_says() {
@@ -328,12 +328,12 @@ k3s_says() {
     local k
     docker logs cluster-os-node1 2>&1 | grep "K3S:" |
         grep -E 'condition: enabled.* server node1 .*binary /usr/local/bin/k3s; address 10\.42\.[0-9.]+ on wg0; pid [0-9]+' ||
-        because "docker logs of node1 does not say how k3s was started: $(logs 1 | grep -E 'K3S:|k3s' | tail -n 1)" || return
+        because "docker logs of node1 does not say how k3s was started: $(container_log 1 | grep -E 'K3S:|k3s' | tail -n 1)" || return
     docker exec cluster-os-node1 tail -100 /var/log/cluster-os/k3s-server.log | grep k3s ||
         because "k3s-server.log has no line" || return
     for k in 2 3 4 5; do
-        within "$generous" logs_say "$k" "K3S: .* agent node$k joins .*$(mesh 1)" ||
-            because "k3s on node$k is no agent of node1: $(logs "$k" | grep 'K3S:' | tail -n 1)" || return
+        within "$generous" logs_say "$k" "K3S: .* agent node$k joins .*$(wg0_address 1)" ||
+            because "k3s on node$k is no agent of node1: $(container_log "$k" | grep 'K3S:' | tail -n 1)" || return
     done
     all_become "$generous" healthy "${nodes[@]}"
 }
@@ -346,32 +346,32 @@ next_address() {
 
 k3s_follows() {
     local agent server k
-    agent=$(mesh 5) server=$(mesh 1)
+    agent=$(wg0_address 5) server=$(wg0_address 1)
 
     next_address 5 || return
     # The waits of 30 s are shorter than the interval of the agent's poll, which is a minute.
     within 30 logs_say 5 "this node's mesh address was $agent and is [0-9.]*: k3s starts again if it runs" ||
         because "node5 does not start k3s again" || return
-    [ "$(mesh 5)" != "$agent" ] || because "node5 is still $agent" || return
-    within "$generous" logs_say 5 "K3S: .*; address $(mesh 5) on wg0" ||
-        because "k3s on node5 is not started with $(mesh 5)" || return
-    on_container 5 grep "node-ip: \"$(mesh 5)\"" /etc/rancher/k3s/config.yaml ||
+    [ "$(wg0_address 5)" != "$agent" ] || because "node5 is still $agent" || return
+    within "$generous" logs_say 5 "K3S: .*; address $(wg0_address 5) on wg0" ||
+        because "k3s on node5 is not started with $(wg0_address 5)" || return
+    on_container 5 grep "node-ip: \"$(wg0_address 5)\"" /etc/rancher/k3s/config.yaml ||
         because "config.yaml of node5 has the old address" || return
 
     on_container 1 mkdir -p /var/lib/rancher/k3s/server/db/etcd/member/wal || return
     next_address 1 || return
-    within 30 logs_say 1 "unable to move k3s from $server to $(mesh 1): its etcd knows this server by $server; where another server runs" ||
+    within 30 logs_say 1 "unable to move k3s from $server to $(wg0_address 1): its etcd knows this server by $server; where another server runs" ||
         because "node1 does not say what to do" || return
     ! logs_say 1 "k3s starts again" || because "k3s on node1 was started again" || return
     for k in "${nodes[@]}"; do
         # This wait is shorter than the lifetime of a WireGuard session.
-        within 60 on_container "$k" ping -c 1 -W 1 "$(mesh 1)" ||
-            because "node$k does not reach node1 at $(mesh 1)" || return
+        within 60 on_container "$k" ping -c 1 -W 1 "$(wg0_address 1)" ||
+            because "node$k does not reach node1 at $(wg0_address 1)" || return
     done
 }
 
-# `kmsg FLAG...` prints the result of the preflight check `kmsg`, as JSON, for a container with these flags.
-kmsg() {
+# `kmsg_finding FLAG...` prints the result of the preflight check `kmsg`, as JSON, for a container with these flags.
+kmsg_finding() {
     # `node-agent k3s --check` exits with 1 if any requirement is not met.
     { docker run --rm --env NODE_K3S_ENABLED=true --env NODE_BOOTSTRAP=true --env "CLUSTER_AUTH_KEY=$(<"$LAB_STATE/cluster.key")" "$@" \
         --entrypoint node-agent cluster-os-node:k3s k3s --check --json || true; } | jq -e '.findings[] | select(.name == "kmsg")'
@@ -380,7 +380,7 @@ kmsg() {
 # Checks that the flags that the preflight check `kmsg` recommends make it pass.
 kmsg_remedy() {
     local told flags
-    told=$(kmsg --device /dev/kmsg) || because "there is no such finding" || return
+    told=$(kmsg_finding --device /dev/kmsg) || because "there is no such finding" || return
     echo "$told"
     if [ "$(jq -r .state <<<"$told")" = fine ]; then
         echo "this host lets everyone read its messages"
@@ -389,7 +389,7 @@ kmsg_remedy() {
     flags=$(grep -o -- '--device /dev/kmsg --cap-add SYSLOG' <<<"$told") ||
         because "the remedy names no flags" || return
     # shellcheck disable=SC2086 # $flags is split into arguments
-    [ "$(kmsg $flags | jq -r .state)" = fine ] || because "with $flags it is $(kmsg $flags)"
+    [ "$(kmsg_finding $flags | jq -r .state)" = fine ] || because "with $flags it is $(kmsg_finding $flags)"
 }
 
 debian_tools() {
@@ -397,7 +397,7 @@ debian_tools() {
     for k in "${nodes[@]}"; do
         on_container "$k" ip link show wg0 &&
             on_container "$k" ip address show wg0 &&
-            on_container "$k" ping -c 1 "$(mesh 1)" || because "ip or ping fails on node$k" || return
+            on_container "$k" ping -c 1 "$(wg0_address 1)" || because "ip or ping fails on node$k" || return
     done
     for program in iptables conntrack modprobe fuse-overlayfs ip ping wg gossipd; do
         on_container 1 sh -c "command -v $program" || because "there is no $program" || return
@@ -423,7 +423,7 @@ two_servers_return() {
     grep -qx '2 of 2 nodes Ready in Kubernetes' "$checks/said" || because "the nodes have lost k3s"
 }
 
-is_connected() { docker exec node1 node-agent peers | grep '^node2 .* connected$'; }
+is_node2_connected() { docker exec node1 node-agent peers | grep '^node2 .* connected$'; }
 
 # Starts two nodes as the guide does, and replaces the container of one as guide/upgrade.md says.
 replaced_container() {
@@ -438,7 +438,7 @@ replaced_container() {
     # The check `images` has run the first line. Both nodes need the key of the second.
     typed="${first#images/build$'\n'}${second}echo \$CLUSTER_AUTH_KEY >$scratch/key"
     attempt env || return
-    within "$generous" is_connected || return
+    within "$generous" is_node2_connected || return
 
     before=$(docker exec node2 cat /var/lib/cluster-os/identity.json) || return
     docker exec node2 sh -c 'echo "firewall: {allow: [8443]}" >/tmp/own; grep -v "^firewall: " /etc/cluster-os/node.yaml >>/tmp/own'
@@ -451,7 +451,7 @@ replaced_container() {
     attempt env CLUSTER_AUTH_KEY="$(<"$scratch/key")" || return
 
     within "$generous" docker exec node2 node-agent status --check || return
-    within "$generous" is_connected || return
+    within "$generous" is_node2_connected || return
     [ "$(docker exec node2 cat /var/lib/cluster-os/identity.json)" = "$before" ] ||
         because "node2 is another node" || return
     docker exec node2 node-agent status | grep 8443 || because "node2 has lost its settings" || return

@@ -87,8 +87,8 @@ boot() {
 
 # --- the README ----------------------------------------------------------------------------------------------------
 
-# `type_line PART` types the line of the README's first block that has PART, and removes it from that block.
-type_line() {
+# `type_line_with PART` types the line of the README's first block that has PART, and removes it from that block.
+type_line_with() {
     typed=$(grep -F -m 1 -- "$1" <<<"$block") || because "$place has no line with: $1" || return
     block=$(grep -vxF -- "$typed" <<<"$block") || true
     attempt as_owner
@@ -105,13 +105,13 @@ prerequisites() {
 installs() {
     take 'cargo build' || return
     block=$typed
-    type_line 'cargo build' || return
-    type_line 'sudo install' || return
+    type_line_with 'cargo build' || return
+    type_line_with 'sudo install' || return
     as_owner clusteros-init --version | grep 'static)$'
 }
 
 lab_runs() {
-    type_line 'images/lab.sh up' || return
+    type_line_with 'images/lab.sh up' || return
     grep -qx '20 of 20 pings' <<<"$printed" || because "there is no full mesh" || return
     ! grep -E 'Compiling clusteros-appliance' <<<"$printed" ||
         because "the lab has compiled the machine's crates" || return
@@ -123,7 +123,7 @@ lab_runs() {
 }
 
 tests_pass() {
-    if ! type_line 'tests/run.sh'; then
+    if ! type_line_with 'tests/run.sh'; then
         # The system is removed at the end, with its logs.
         grep -a -A 3 -E 'panicked at|^not ok' "$root$clone"/target/test-logs/*.out | cut -c 1-400 | sed 's/^/# /' >&3
         return 1

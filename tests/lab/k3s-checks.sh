@@ -42,13 +42,14 @@ start() {
     echo "podman run $*"
     podman run --replace --detach --pidfile /run/node1.pid --name node1 --hostname node1 --log-opt path=/var/log/node1 "${words[@]}" "$@" "$image" --budget 55s >/dev/null
 }
-in_container() { podman exec node1 "$@"; }
+in_node1() { podman exec node1 "$@"; }
 # Prints the node's log without Podman's prefix.
 lines() { sed 's/^[^ ]* std[a-z]* [FP] //' /var/log/node1; }
 has_log_line() { lines | grep -E -- "$1"; }
 refusal='node-agent: error: unable to start k3s: '
-# `said TEXT...` succeeds if the node's log contains one of the texts. It is polled, so it uses only shell builtins.
-said() {
+# `log_contains TEXT...` succeeds if the node's log contains one of the texts. It is polled, so it uses only shell
+# builtins.
+log_contains() {
     local content='' text
     # The log has no NUL byte, so `read` always fails at its end.
     read -r -d '' content </var/log/node1 || true
@@ -59,18 +60,18 @@ said() {
     done
     return 1
 } 2>/dev/null
-has_k3s_started() { said 'k3s stand-in is up and running'; }
+has_k3s_started() { log_contains 'k3s stand-in is up and running'; }
 # Succeeds once k3s has started, or node-agent has refused to start it.
-has_started_or_refused() { said "$refusal" 'k3s stand-in is up and running'; }
+has_started_or_refused() { log_contains "$refusal" 'k3s stand-in is up and running'; }
 
 failed_for_good() {
-    said 'unable to start k3s: it exited with status 78 before it was ready; not trying again: permanent-exit'
+    log_contains 'unable to start k3s: it exited with status 78 before it was ready; not trying again: permanent-exit'
 }
 
-# `refused FINDING FLAG...` starts a container with these flags. It checks that node-agent refuses to start k3s, with
-# FINDING as the only reason, and that PID 1 does not retry. The error line is stored in $told.
+# `refuses_k3s FINDING FLAG...` starts a container with these flags. It checks that node-agent refuses to start k3s,
+# with FINDING as the only reason, and that PID 1 does not retry. The error line is stored in $told.
 told=
-refused() {
+refuses_k3s() {
     local finding=$1
     shift
     start "$@" || because "it does not start" || return
@@ -111,8 +112,8 @@ green() {
         because "not all gates are open: $(has_log_line 'preflight ' | grep -v ': ok$' | head -n 1)" || return
 
     # A container with a network would have a default route, so one is added.
-    in_container ip route add default dev lo || because "there is no default route to be had" || return
-    in_container sh -c 'node-agent k3s --check && systemctl is-active k3s.service' >/tmp/check ||
+    in_node1 ip route add default dev lo || because "there is no default route to be had" || return
+    in_node1 sh -c 'node-agent k3s --check && systemctl is-active k3s.service' >/tmp/check ||
         because "node-agent k3s --check: $(grep -A1 CANNOT /tmp/check)" || return
     cat /tmp/check
     ! grep -E 'CANNOT|to do' /tmp/check ||
@@ -125,7 +126,7 @@ green() {
 nothing_is_left() {
     podman container exists node1 || starts_k3s "${all[@]}" -e STAND_IN_PREFLIGHT=1 -e STAND_IN_LEFT=/ || return
     # shellcheck disable=SC2016 # the node's shell expands it
-    in_container sh -c 'systemctl stop k3s; ls -d /sys/fs/cgroup/kubepods; systemctl stop k3s-pods; echo ---; ls -d /sys/fs/cgroup/kubepods
+    in_node1 sh -c 'systemctl stop k3s; ls -d /sys/fs/cgroup/kubepods; systemctl stop k3s-pods; echo ---; ls -d /sys/fs/cgroup/kubepods
         cat /proc/self/mountinfo; ls /run/netns; ip -o link; cat /proc/[0-9]*/comm; true' >/tmp/left || return
     cat /tmp/left
 
@@ -151,7 +152,7 @@ nothing_is_left() {
 # CAP_SYSLOG.
 kmsg() {
     sysctl -w kernel.dmesg_restrict=1
-    refused kmsg "${mesh[@]}" "${cgroups[@]}" --device /dev/kmsg || return
+    refuses_k3s kmsg "${mesh[@]}" "${cgroups[@]}" --device /dev/kmsg || return
     advised '--device /dev/kmsg --cap-add SYSLOG' || return
     starts_k3s "${mesh[@]}" "${cgroups[@]}" --device /dev/kmsg --cap-add SYSLOG
 }
@@ -159,23 +160,23 @@ kmsg() {
 kernel_sysctls() {
     local command
     sysctl -w vm.overcommit_memory=0 kernel.panic=0
-    refused kernel-sysctls "${mesh[@]}" "${cgroups[@]}" "${log[@]}" || return
+    refuses_k3s kernel-sysctls "${mesh[@]}" "${cgroups[@]}" "${log[@]}" || return
     advised 'on the host: sysctl -w vm.overcommit_memory=1 kernel.panic=10; or start the container with --privileged' || return
     command=$(grep -o 'sysctl -w [^;]*' <<<"$told")
     $command || return
-    in_container systemctl start k3s || because "$command was not enough: $(lines | tail -n 1)"
+    in_node1 systemctl start k3s || because "$command was not enough: $(lines | tail -n 1)"
 }
 
 controllers() {
-    refused controllers --cgroupns=private "${mesh[@]}" "${log[@]}" || return
+    refuses_k3s controllers --cgroupns=private "${mesh[@]}" "${log[@]}" || return
     advised '--cap-add SYS_ADMIN and --cgroupns=private' || return
     starts_k3s "${mesh[@]}" "${log[@]}" --cap-add SYS_ADMIN --cgroupns=private
 }
 
 cgroup_namespace() {
-    refused cgroup-namespace --privileged --cgroupns=host || return
+    refuses_k3s cgroup-namespace --privileged --cgroupns=host || return
     advised 'start it with --cgroupns=private and without -v /sys/fs/cgroup' || return
-    refused cgroup-namespace "${all[@]}" -v /sys/fs/cgroup:/sys/fs/cgroup:rw || return
+    refuses_k3s cgroup-namespace "${all[@]}" -v /sys/fs/cgroup:/sys/fs/cgroup:rw || return
     advised 'start it with --cgroupns=private and without -v /sys/fs/cgroup'
 }
 
@@ -194,7 +195,7 @@ evacuated() {
 }
 
 data_dir() {
-    refused data-dir "${all[@]}" --tmpfs /var/lib/rancher:noexec || return
+    refuses_k3s data-dir "${all[@]}" --tmpfs /var/lib/rancher:noexec || return
     advised 'start the container with a volume each at /var/lib/rancher/k3s, /var/lib/kubelet, /var/lib/cni and /var/log' || return
     starts_k3s "${all[@]}" -v node1-k3s:/var/lib/rancher/k3s -v node1-kubelet:/var/lib/kubelet -v node1-cni:/var/lib/cni -v node1-log:/var/log
 }
@@ -202,7 +203,7 @@ data_dir() {
 # The unit `identity` rejects a node name that is invalid in Kubernetes, before k3s starts.
 node_name() {
     start "${all[@]}" -e NODE_NAME=node_1 || return
-    within "$generous" said 'unable to use the environment: NODE_NAME: "node_1" is not a node name: 1 to 63 letters, digits, ' ||
+    within "$generous" log_contains 'unable to use the environment: NODE_NAME: "node_1" is not a node name: 1 to 63 letters, digits, ' ||
         because "it says: $(lines | tail -n 3)" || return
     ! has_k3s_started || because "k3s was started" || return
     starts_k3s "${all[@]}" -e NODE_NAME=node-1
@@ -215,7 +216,7 @@ node_password() {
     touch "$agent_dir/client-kubelet.crt" || return
     # The earlier starts have kept a password in the volume.
     rm -f "$agent_dir/../node/password"
-    refused node-password "${all[@]}" &&
+    refuses_k3s node-password "${all[@]}" &&
         advised 'k3s kubectl delete node node1; then start again with NODE_K3S_IGNORE=node-password' &&
         starts_k3s "${all[@]}" -e NODE_K3S_IGNORE=node-password || ended=$?
     rm -r "$agent_dir"
@@ -224,8 +225,8 @@ node_password() {
 
 wg0() {
     start "${cgroups[@]}" "${log[@]}" || return
-    within "$generous" said 'unable to bring up wg0' || because "nothing is said of wg0" || return
-    told=$(in_container sh -c 'node-agent k3s; initctl logs -n 1 wg0' 2>&1) || true
+    within "$generous" log_contains 'unable to bring up wg0' || because "nothing is said of wg0" || return
+    told=$(in_node1 sh -c 'node-agent k3s; initctl logs -n 1 wg0' 2>&1) || true
     echo "$told"
     [ "$(grep -c "$refusal" <<<"$told")" = 1 ] || because "there is another line: $told" || return
     advised 'unable to start k3s: wg0: there is no wg0; ' || return

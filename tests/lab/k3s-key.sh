@@ -23,15 +23,15 @@ trap 'exit 130' INT TERM HUP
 export CLUSTEROS_BASE=debootstrap
 key=$(head -c 32 /dev/urandom | base64)
 
-# `build VERSION` builds the image with that k3s as the stable one.
-build() { stable_is "$1" && "$repo/images/build" k3s; }
+# `build_with_k3s VERSION` builds the image with that k3s as the stable one.
+build_with_k3s() { stable_is "$1" && "$repo/images/build" k3s; }
 
 prepare() {
     local applet
     engine_start "$scratch/engine" || return
     serve_k3s "$scratch/web" || return
     list_k3s_at 127.0.0.1:8001 || return
-    build v1.36.2+k3s1 || return
+    build_with_k3s v1.36.2+k3s1 || return
     mkdir "$scratch/bin" || return
     cp "$(command -v busybox)" "$scratch/bin/" || return
     for applet in httpd wget xxd; do ln -s busybox "$scratch/bin/$applet"; done
@@ -47,50 +47,50 @@ start() {
         --volume "$scratch/bin:/usr/local/sbin:ro" --volume "$scratch/test.toml:/etc/cluster-os/units.d/test.toml:ro" \
         --volume "$scratch/node.yaml:/etc/cluster-os/node.yaml" "${@:2}" cluster-os-node:k3s
 }
-in_container() { docker exec node "$@"; }
-is_healthy() { in_container sh -c 'initctl status && node-agent status --check'; }
-status_has() { [[ $(in_container node-agent status 2>&1) == *"$1"* ]]; }
-is_skipped() { [[ $(in_container initctl status k3s) == *skipped* ]]; }
-answers() { [[ $(in_container wget -q -O - http://127.0.0.1:6443/version) == *"$1"* ]]; }
-# `runs VERSION` waits until that k3s answers, and the node is healthy.
-runs() {
-    within "$generous" slowly answers "$1" &&
-        within "$generous" is_healthy &&
+in_k3s_container() { docker exec node "$@"; }
+is_container_healthy() { in_k3s_container sh -c 'initctl status && node-agent status --check'; }
+container_status_has() { [[ $(in_k3s_container node-agent status 2>&1) == *"$1"* ]]; }
+is_skipped() { [[ $(in_k3s_container initctl status k3s) == *skipped* ]]; }
+answers_with_version() { [[ $(in_k3s_container wget -q -O - http://127.0.0.1:6443/version) == *"$1"* ]]; }
+# `serves_k3s VERSION` waits until that k3s answers, and the node is healthy.
+serves_k3s() {
+    within "$generous" slowly answers_with_version "$1" &&
+        within "$generous" is_container_healthy &&
         return
-    because "$(in_container sh -c 'initctl status; node-agent status'; docker logs --tail 20 node 2>&1)"
+    because "$(in_k3s_container sh -c 'initctl status; node-agent status'; docker logs --tail 20 node 2>&1)"
 }
 
 only_warns() {
     start 'roles: {k3s: true}' || return
-    within "$generous" is_healthy || return
-    status_has 'roles.k3s has no effect: ' || return
-    ! status_has 'no k3s in PATH' || return
+    within "$generous" is_container_healthy || return
+    container_status_has 'roles.k3s has no effect: ' || return
+    ! container_status_has 'no k3s in PATH' || return
     is_skipped || return
-    in_container test ! -e /usr/bin/k3s || return
+    in_k3s_container test ! -e /usr/bin/k3s || return
     # The later checks use these settings, which ignore every preflight check.
-    enabled="roles: {k3s: true}"$'\n'"k3s: {ignore: $({ in_container node-agent k3s --check --json || true; } | jq -c '[.findings[].name]')}"
+    enabled="roles: {k3s: true}"$'\n'"k3s: {ignore: $({ in_k3s_container node-agent k3s --check --json || true; } | jq -c '[.findings[].name]')}"
 }
 warns_without_a_k3s() {
     start "$enabled" --tmpfs /usr/share/cluster-os || return
-    within "$generous" is_healthy || return
-    status_has 'roles.k3s has no effect: there is no k3s' || return
+    within "$generous" is_container_healthy || return
+    container_status_has 'roles.k3s has no effect: there is no k3s' || return
     is_skipped
 }
 
 the_variable_wins() {
     start "$enabled" --env NODE_K3S_ENABLED=false || return
-    within "$generous" is_healthy || return
+    within "$generous" is_container_healthy || return
     is_skipped || return
-    ! status_has roles.k3s
+    ! container_status_has roles.k3s
 }
 
 fetches_and_starts() {
     start "$enabled" || return
-    runs v1.36.2 || return
-    in_container initctl reload || return
-    in_container initctl reexec || return
-    runs v1.36.2 || return
-    ! status_has roles.k3s
+    serves_k3s v1.36.2 || return
+    in_k3s_container initctl reload || return
+    in_k3s_container initctl reexec || return
+    serves_k3s v1.36.2 || return
+    ! container_status_has roles.k3s
 }
 
 # Without a tmpfs, /run outlasts a restart.
@@ -99,10 +99,10 @@ follows_the_file() {
     sed '/^roles/d' "$scratch/node.yaml" >"$scratch/edited" || return
     cat "$scratch/edited" >"$scratch/node.yaml" || return
     docker start node || return
-    within "$generous" is_healthy || return
+    within "$generous" is_container_healthy || return
     is_skipped
 }
-needs_no_second_download() { start "$enabled" --tmpfs /web/download && runs v1.36.2; }
+needs_no_second_download() { start "$enabled" --tmpfs /web/download && serves_k3s v1.36.2; }
 needs_no_table() {
     start "$enabled" || return
     docker stop node || return
@@ -115,9 +115,9 @@ needs_no_table() {
 }
 
 takes_a_patch() {
-    build v1.36.3+k3s1 || return
+    build_with_k3s v1.36.3+k3s1 || return
     start "$enabled" || return
-    runs v1.36.3
+    serves_k3s v1.36.3
 }
 
 step image prepare

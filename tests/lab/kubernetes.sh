@@ -111,7 +111,7 @@ is_answered() {
     [ "$(kube exec deployment/client -- timeout 5 wget -q -O - "http://$service/")" = 'hello from node5' ]
 }
 
-answers() {
+gets_the_page() {
     within "$generous" slowly is_answered && return
     kube get pods -o wide
     kube get events
@@ -123,8 +123,8 @@ answers() {
 # `has_printed TEXT` succeeds if the last command of the page has printed TEXT.
 has_printed() { [[ $printed == *"$1"* ]] || because "$place does not print: $1"; }
 
-# `type_line NUMBER` types that line of the block which was taken last.
-type_line() {
+# `type_line_number NUMBER` types that line of the block which was taken last.
+type_line_number() {
     typed=$(sed -n "$1p" <<<"$block")
     [ -n "$typed" ] || because "$place has no line $1" || return
     attempt env
@@ -135,15 +135,15 @@ mesh_first() {
     take 'lab.sh --docker up' || return
     block=$typed
 
-    type_line 1 || return
+    type_line_number 1 || return
     has_printed '20 of 20 pings' || return
     has_printed 'images/lab.sh --docker up --k3s stable' || return
-    type_line 2
+    type_line_number 2
 }
 
 then_kubernetes() {
     adapt_compose || return
-    type_line 3 || return
+    type_line_number 3 || return
     has_printed '5 of 5 nodes Ready in Kubernetes' || return
 
     # The output ends with a command to try, which is typed next.
@@ -152,7 +152,7 @@ then_kubernetes() {
     [ "$(grep -c '^node[1-5] *Ready ' <<<"$printed")" = 5 ] || because "the advised command lists no five Ready nodes"
 }
 
-first_answer() { deploy && answers; }
+first_answer() { deploy && gets_the_page; }
 
 # With `--network host`, kubectl runs in the engine's network namespace, which stands for the lab's host.
 kubeconfig_works() {
@@ -166,7 +166,7 @@ returns() {
     lab down || return
     lab up | tee "$checks/said" || return
     grep -qx '5 of 5 nodes Ready in Kubernetes' "$checks/said" || because "the nodes have lost k3s" || return
-    answers
+    gets_the_page
 }
 
 # Each server has its turn as the last one to stop and the first one to start, when it has no quorum.
@@ -178,7 +178,7 @@ stops_and_starts() {
     for k in 3 2 1; do
         lab start "node$k" || return
     done
-    answers
+    gets_the_page
 }
 
 three_servers() {
@@ -192,19 +192,19 @@ three_servers() {
     read_guide ../../README 'Four uses'
     take 'lab.sh --docker up' || return
     block=$typed
-    type_line 1 || return
+    type_line_number 1 || return
     has_printed '5 of 5 nodes Ready in Kubernetes' || return
-    type_line 2 || return
+    type_line_number 2 || return
     [ "$(grep -c ' Ready .*etcd' <<<"$printed")" = 3 ] || because "there are no three servers" || return
     first_answer
 }
 
-logs_have_the_status() { type_line 4 && has_printed 'units up'; }
+logs_have_the_status() { type_line_number 4 && has_printed 'units up'; }
 
 readme_ends() {
-    type_line 3 || return
+    type_line_number 3 || return
     within "$generous" logs_have_the_status || return
-    type_line 5 || return
+    type_line_number 5 || return
     [ -z "$(docker ps --all --quiet)" ] || because "containers are left"
 }
 

@@ -26,7 +26,7 @@ fail() {
     printf 'podman: %s\n' "$*"
     exit 1
 }
-healthy() { podman healthcheck run node; }
+passes_healthcheck() { podman healthcheck run node; }
 id() { podman exec node node-agent info | grep -E '^(node id|mesh address)'; }
 
 CLUSTEROS_ENGINE=podman "$repo/images/build" node command || fail "unable to build the images"
@@ -45,12 +45,12 @@ said=$(podman run --rm "${limits[@]}" --network none --volume "$(command -v busy
 podman run --detach --name node "${limits[@]}" --systemd=false --pids-limit=-1 --network none --cap-add NET_ADMIN,NET_RAW --device /dev/net/tun \
     --tmpfs /run:exec --tmpfs /tmp:exec --volume node-var:/var --env NODE_NAME=node --env NODE_BOOTSTRAP=true --env NODE_ADVERTISE=192.0.2.1 \
     --env "CLUSTER_AUTH_KEY=$(head -c 32 /dev/urandom | base64)" cluster-os-node:latest || fail "unable to start a node"
-within "$generous" healthy || fail "the node is not healthy"
+within "$generous" passes_healthcheck || fail "the node is not healthy"
 before=$(id)
 podman stop node || fail "unable to stop it"
 [ "$(podman inspect --format '{{.State.ExitCode}}' node)" = 0 ] ||
     fail "it ended with $(podman inspect --format '{{.State.ExitCode}}' node)"
 podman start node || fail "unable to start it again"
-within "$generous" healthy || fail "it does not come back"
+within "$generous" passes_healthcheck || fail "it does not come back"
 [ "$(id)" = "$before" ] || fail "it was $before, and is $(id)"
 podman rm --force node

@@ -46,8 +46,8 @@ pid1() {
 
 console() { echo "$LAB_STATE/node$1/console.log"; }
 log_of() { echo "$LAB_STATE/node$1/log/$2.log"; }
-identity() { jq -er .node_id "$LAB_STATE/node$1/lib/identity.json"; }
-mesh() { lab exec "$1" ip -4 -o address show dev wg0 2>/dev/null | sed -n 's/.*inet \([0-9.]*\).*/\1/p'; }
+node_id_of() { jq -er .node_id "$LAB_STATE/node$1/lib/identity.json"; }
+mesh_address_of() { lab exec "$1" ip -4 -o address show dev wg0 2>/dev/null | sed -n 's/.*inet \([0-9.]*\).*/\1/p'; }
 # `unit K UNIT FIELD` prints a field of UNIT from node K's status.json, or "null" if the unit has no such field.
 unit() {
     jq -r --arg unit "$2" --arg field "$3" '.units[] | select(.name == $unit) | .[$field]' "/proc/$(pid1 "$1")/root/run/cluster-os/status.json" 2>/dev/null
@@ -62,7 +62,7 @@ peers() {
 
 peers_are() { [ "$(peers "$1")" = "$2" ]; }
 file_has() { grep -Eqs -- "$2" "$1"; }
-sum() { sha256sum <"$1"; }
+file_sum() { sha256sum <"$1"; }
 # `size FILE` prints the size of FILE in bytes, so that a check can read only what is appended later.
 size() { stat -c %s "$1" 2>/dev/null || echo 0; }
 # `since FILE OFFSET` prints what follows the first OFFSET bytes of FILE.
@@ -127,8 +127,8 @@ idle() {
     [ "$before" = "$after" ] || because "$((after - before)) context switches in 20 s"
 }
 
-# `is_newer FILE STAT` succeeds if the mtime, ctime or inode of FILE differs from the earlier STAT.
-is_newer() { [ "$(stat -c %Y%Z%i "$1" 2>/dev/null)" != "$2" ]; }
+# `has_changed_since FILE STAT` succeeds if the mtime, ctime or inode of FILE differs from the earlier STAT.
+has_changed_since() { [ "$(stat -c %Y%Z%i "$1" 2>/dev/null)" != "$2" ]; }
 # Checks that `systemctl` and `journalctl` work on a node.
 habits() {
     local said
@@ -149,13 +149,13 @@ outside_status() {
     at=$(size "$(console 2)")
     kill -USR1 "$pid"
     # The wait is short, because any later event also renews the document.
-    within 10 is_newer "$document" "$before" || because "status.json stayed as it was" || return
+    within 10 has_changed_since "$document" "$before" || because "status.json stayed as it was" || return
     jq -e '.units | length > 3' "$document" || because "status.json is not a status document" || return
     within "$generous" new_says "$(console 2)" "$at" 'gossip.*up' || because "no table on the console"
 }
 
-# `is_back K UNIT PID` succeeds if UNIT is up on node K, with a pid other than PID.
-is_back() {
+# `is_up_anew K UNIT PID` succeeds if UNIT is up on node K, with a pid other than PID.
+is_up_anew() {
     local new
     new=$(unit "$1" "$2" pid)
     [ -n "$new" ] || return
@@ -175,7 +175,7 @@ killed() {
         fi
         lab exec "$k" kill -KILL "$old" || return
         # The wait is short, so that none of PID 1's timers wakes it first.
-        within 30 is_back "$k" "$1" "$old" ||
+        within 30 is_up_anew "$k" "$1" "$old" ||
             because "$1 on node$k is $(unit "$k" "$1" state), pid $(unit "$k" "$1" pid) (was $old)" || return
     done
     mesh_pings
@@ -185,7 +185,7 @@ killed() {
 sees() { serf_of "$1" members -status="$3" -name="$2" | grep -q "^$2 "; }
 stop_start() {
     local id address at
-    id=$(identity 3) address=$(mesh 3) at=$(size "$(log_of 1 gossip)")
+    id=$(node_id_of 3) address=$(mesh_address_of 3) at=$(size "$(log_of 1 gossip)")
     # Restarting only the unit gossip must not make the node leave the cluster.
     lab exec 3 initctl restart gossip --wait=30 || because "gossip is $(unit 3 gossip state) after a restart" || return
     # Gossip is up before it has joined, and can tell only the members that it knows of its leave.
@@ -203,7 +203,8 @@ stop_start() {
 
     lab start 3 || return
     mesh_pings || return
-    [ "$(identity 3) $(mesh 3)" = "$id $address" ] || because "came back as $(identity 3) $(mesh 3), was $id $address"
+    [ "$(node_id_of 3) $(mesh_address_of 3)" = "$id $address" ] ||
+        because "came back as $(node_id_of 3) $(mesh_address_of 3), was $id $address"
 }
 
 # Checks that a killed node is reported as failed, and stays a peer.
@@ -221,18 +222,18 @@ old_news() {
     local node=2
     lab exec "$node" node-agent status --check || because "it is not healthy to begin with" || return
     lab exec "$node" initctl stop gossip --wait || return
-    # These waits, and those of `hung`, end before the agent's next poll, and before its report is stale.
+    # These waits, and those of `recovers_from_hang`, end before the agent's next poll, and before its report is stale.
     within 20 unhealthy "$node" 'gossip has not answered' ||
         because "without gossip: $(lab exec "$node" node-agent status --check 2>&1)" || return
     lab exec "$node" initctl start gossip --wait || return
     within 30 lab exec "$node" node-agent status --check ||
         because "with gossip again: $(lab exec "$node" node-agent status --check 2>&1)" || return
-    hung "$node" gossip 'gossip does not answer' || return
-    [ "$(unit "$node" wg0 pid)" = null ] || hung "$node" wg0 'wg0 does not answer'
+    recovers_from_hang "$node" gossip 'gossip does not answer' || return
+    [ "$(unit "$node" wg0 pid)" = null ] || recovers_from_hang "$node" wg0 'wg0 does not answer'
 }
-# `hung K UNIT TEXT` suspends UNIT on node K with SIGSTOP. The node must be unhealthy, with TEXT as the reason, and must
-# recover after SIGCONT.
-hung() {
+# `recovers_from_hang K UNIT TEXT` suspends UNIT on node K with SIGSTOP. The node must be unhealthy, with TEXT as the
+# reason, and must recover after SIGCONT.
+recovers_from_hang() {
     local pid
     pid=$(unit "$1" "$2" pid)
     lab exec "$1" kill -STOP "$pid" || return
@@ -367,7 +368,7 @@ damaged_identity() {
     lab stop 4 || return
     cp -a "$file" "$file.kept"
     head -c 40 "$file.kept" >"$file"
-    before=$(sum "$file")
+    before=$(file_sum "$file")
     : >"$(console 4)"
 
     lab start 4 || return
@@ -376,7 +377,7 @@ damaged_identity() {
     # The waits of 20 s, here and below, are shorter than PID 1's timers of 30 s.
     within 20 unit_is 4 identity failed || because "identity is $(unit 4 identity state)" || return
     within 20 unit_is 4 logd up || because "logd is $(unit 4 logd state)" || return
-    [ "$(sum "$file")" = "$before" ] || because "the damaged file was overwritten" || return
+    [ "$(file_sum "$file")" = "$before" ] || because "the damaged file was overwritten" || return
 
     lab stop 4 || return
     mv "$file.kept" "$file"
@@ -400,7 +401,7 @@ needs = ["for"]
 exec = ["true"]
 restart = "sometimes"
 TOML
-    before=$(sum "$file")
+    before=$(file_sum "$file")
     : >"$(console 4)"
     rm -f "$LAB_STATE/node4/exit"
 
@@ -413,7 +414,7 @@ TOML
         file_has "$(console 4)" "units.toml:$line:" || because "the mistake in line $line is not named" || return
     done
     [ "$ended" = 78 ] || because "PID 1 ended with $ended, not 78" || return
-    [ "$(sum "$file")" = "$before" ] || because "units.toml was overwritten" || return
+    [ "$(file_sum "$file")" = "$before" ] || because "units.toml was overwritten" || return
     if lab exec 4 true 2>/dev/null; then
         because "node4 still runs"
         return
@@ -524,11 +525,12 @@ down_leaves_nothing() {
 }
 
 down_up() {
-    [ "$(for k in "${nodes[@]}"; do identity "$k"; done)" = "$ids" ] ||
+    [ "$(for k in "${nodes[@]}"; do node_id_of "$k"; done)" = "$ids" ] ||
         because "identities changed while the lab was down" || return
     mesh_pings || return
-    [ "$(for k in "${nodes[@]}"; do identity "$k"; done)" = "$ids" ] || because "node ids changed" || return
-    [ "$(for k in "${nodes[@]}"; do mesh "$k"; done)" = "$addresses" ] || because "addresses changed: $addresses"
+    [ "$(for k in "${nodes[@]}"; do node_id_of "$k"; done)" = "$ids" ] || because "node ids changed" || return
+    [ "$(for k in "${nodes[@]}"; do mesh_address_of "$k"; done)" = "$addresses" ] ||
+        because "addresses changed: $addresses"
 }
 
 # Checks that the lab works when the policy of FORWARD is DROP, as Docker sets it. The policy is set in a new network
@@ -580,20 +582,20 @@ real_serf() {
     [ -e "$directory/gossip-serf.toml.example" ] || because "node2 has no example" || return
     cp "$directory/gossip-serf.toml.example" "$directory/gossip-serf.toml"
     LAB_WITH=serf mesh_pings || return
-    [ "$(program 1) $(program 2) $(program 3)" = 'gossipd serf gossipd' ] ||
-        because "gossip is $(program 1), $(program 2) and $(program 3)" || return
+    [ "$(gossip_program 1) $(gossip_program 2) $(gossip_program 3)" = 'gossipd serf gossipd' ] ||
+        because "gossip is $(gossip_program 1), $(gossip_program 2) and $(gossip_program 3)" || return
 
     rm "$directory/gossip-serf.toml"
     serf_pid=$(unit 2 gossip pid)
     lab exec 2 initctl reload || return
-    within 30 is_back 2 gossip "$serf_pid" ||
+    within 30 is_up_anew 2 gossip "$serf_pid" ||
         because "gossip is $(unit 2 gossip state) after it is gossipd again" || return
-    [ "$(program 2)" = gossipd ] || because "gossip of node2 is still $(program 2)" || return
+    [ "$(gossip_program 2)" = gossipd ] || because "gossip of node2 is still $(gossip_program 2)" || return
     within "$generous" sees_all 2 3 || because "node2 sees $(serf_of 2 members)" || return
     mesh_pings
 }
-# `program K` prints the name of the program that the unit gossip runs on node K.
-program() { lab exec "$1" cat "/proc/$(unit "$1" gossip pid)/comm"; }
+# `gossip_program K` prints the name of the program that the unit gossip runs on node K.
+gossip_program() { lab exec "$1" cat "/proc/$(unit "$1" gossip pid)/comm"; }
 # `sees_all K N` succeeds if gossip on node K lists N members as alive.
 sees_all() { [ "$(serf_of "$1" members -status=alive | wc -l)" = "$2" ]; }
 
@@ -642,7 +644,8 @@ killed_k3s() {
     containerd=$(lab exec "$2" pidof containerd | tr ' ' '\n' | grep -vx "$pid") ||
         because "k3s on node$2 has no containerd" || return
     lab exec "$2" kill -9 "$pid" || return
-    within "$generous" is_back "$2" k3s "$pid" || because "k3s on node$2 is not back: $(unit "$2" k3s state)" || return
+    within "$generous" is_up_anew "$2" k3s "$pid" ||
+        because "k3s on node$2 is not back: $(unit "$2" k3s state)" || return
     lab exec "$2" test ! -d "/proc/$containerd" || because "the containerd of a killed k3s still runs on node$2"
 }
 
@@ -716,7 +719,7 @@ expect() {
     founder_config=$(grep -lx 'cluster-init: true' "$state"/node*/rancher/etc/k3s/config.yaml)
     # The path of the founder's config.yaml is $state/nodeK/..., from which this takes K.
     k=${founder_config#"$state/node"}
-    LAB_STATE=$state mesh "${k%%/*}" >"$checks/first"
+    LAB_STATE=$state mesh_address_of "${k%%/*}" >"$checks/first"
     grep -h 'servers of k3s' "$state"/node*/log/k3s.log || true
     [ "$ended" = 0 ] || tail -n 5 "$state"/node*/log/k3s.log
     LAB_STATE=$state lab down
@@ -766,8 +769,8 @@ if [ "$failed" != 0 ]; then
     exit 1
 fi
 # No node exists if CHECKS has left out `up`.
-ids=$(for k in "${nodes[@]}"; do identity "$k"; done 2>/dev/null)
-addresses=$(for k in "${nodes[@]}"; do mesh "$k"; done)
+ids=$(for k in "${nodes[@]}"; do node_id_of "$k"; done 2>/dev/null)
+addresses=$(for k in "${nodes[@]}"; do mesh_address_of "$k"; done)
 check up-again second_up
 check handshakes encrypted
 check idle-pid1 idle

@@ -19,12 +19,14 @@ postgres_volume=/var/lib/rancher/k3s/storage/pvc-2_default_postgres
 postgresql=$run/parts/var/lib/postgresql
 settings=$'  bootstrap: true\nbackup: {to: "rest:http://10.99.0.254:8000", password: a-password}\n'"disks: {$postgres_volume: {label: postgres}}"
 
-# `plain ARGUMENT...` runs the host's restic on the machine's repository.
-plain() { RESTIC_PASSWORD=a-password restic --no-cache --no-lock --repo "$run/server/node1" "$@"; }
-# `state FILTER` applies a jq filter to the machine's backup.json, and fails if the result is null or false.
-state() { inside cat /var/lib/cluster-os/backup.json | jq -er "$1"; }
-# `last_kind [PATH]` prints the tag without `=` of the last snapshot, such as `complete`.
-last_kind() { plain snapshots --json --path "${1:-$volume}" | jq -r 'last | .tags[] | select(test("=") | not)'; }
+# `host_restic ARGUMENT...` runs the host's restic on the machine's repository.
+host_restic() { RESTIC_PASSWORD=a-password restic --no-cache --no-lock --repo "$run/server/node1" "$@"; }
+# `backup_state FILTER` applies a jq filter to the machine's backup.json, and fails if the result is null or false.
+backup_state() { inside cat /var/lib/cluster-os/backup.json | jq -er "$1"; }
+# `last_snapshot_kind [PATH]` prints the tag without `=` of the last snapshot, such as `complete`.
+last_snapshot_kind() {
+    host_restic snapshots --json --path "${1:-$volume}" | jq -r 'last | .tags[] | select(test("=") | not)'
+}
 has_no_snapshot() { ! inside sh -c 'dmsetup table; losetup -a' | grep -e snapshot -e loop; }
 
 # `boots` powers the machine on. Its router serves the backups, and the host's sqlite3.
@@ -43,7 +45,7 @@ boots() {
     within "$generous" inside node-agent status --check
 }
 # Stops the servers of `boots`, and cuts the power.
-cut_power() { kill "${servers[@]}" && power_off; }
+cut_power_and_servers() { kill "${servers[@]}" && power_off; }
 
 as_nobody() { setpriv --reuid=65534 --regid=65534 --clear-groups "$@"; }
 # `on_postgres DIR COMMAND...` runs COMMAND while the host's PostgreSQL serves the data in DIR.
@@ -119,7 +121,7 @@ begins_by_itself() {
     inside sh -c 'wget -qO- http://10.99.0.254:8001/parts.tar | tar -xC /' || return
     start_writers || return
     # The waits of 900 s end before a failed backup or restore is tried again.
-    within 900 state .checked || because "$(inside node-agent backup status)" || return
+    within 900 backup_state .checked || because "$(inside node-agent backup status)" || return
     has "$(inside initctl logs node-backup)" 'made the repository' || return
     inside node-agent status --check
 }
@@ -142,9 +144,10 @@ releases_the_further_disk() {
 # before.
 is_sound() {
     local found rows
-    [ "$(last_kind)" = complete ] || because "the copy is $(last_kind): $(inside node-agent backup status)" || return
+    [ "$(last_snapshot_kind)" = complete ] ||
+        because "the copy is $(last_snapshot_kind): $(inside node-agent backup status)" || return
     rm -rf "$run/restored" || return
-    plain restore "latest:$volume" --path $volume --tag complete --target "$run/restored" || return
+    host_restic restore "latest:$volume" --path $volume --tag complete --target "$run/restored" || return
     found=$(sqlite3 "$run/restored/db" 'PRAGMA integrity_check; SELECT sum(balance) FROM account')
     [ "$found" = $'ok\n0' ] || because "the database is damaged: $found" || return
     rows=$(sqlite3 "$run/restored/db" 'SELECT count(*) FROM log') || return
@@ -160,9 +163,10 @@ postgres_transactions() {
 }
 is_postgres_sound() {
     local count
-    [ "$(last_kind $postgres_volume)" = complete ] || because "the copy of PostgreSQL is not complete" || return
+    [ "$(last_snapshot_kind $postgres_volume)" = complete ] ||
+        because "the copy of PostgreSQL is not complete" || return
     rm -rf "$run/postgres" || return
-    plain restore "latest:${postgres_volume%/*}" --path $postgres_volume --tag complete --target "$run/postgres" || return
+    host_restic restore "latest:${postgres_volume%/*}" --path $postgres_volume --tag complete --target "$run/postgres" || return
     chmod go+x "$run/postgres" || return
     count=$(on_postgres "$run/postgres/${postgres_volume##*/}" postgres_transactions) || return
     ((count > ${last_count:-0})) || because "its balances differ, or it has no new transaction: '$count'" || return
@@ -201,7 +205,7 @@ overflows() {
 
 survives_a_power_cut() {
     inside sh -c 'node-agent backup now >/run/said 2>&1 & until dmsetup table clusteros-data | grep -q origin; do sleep 0.2; done' || return
-    cut_power || return
+    cut_power_and_servers || return
     has_whole_data "$run/disks/node1.img" || return
     boots || return
     same_node || return
@@ -221,7 +225,7 @@ restores() {
     # The copy after the overflow is live, and its warning names the complete one before.
     time=$(inside node-agent restore --volume default/db | sed -n 's/.*--at \([^ ]*\) takes.*/\1/p')
     has "$(inside node-agent restore --volume default/db --at "$time")" 'from the complete backup' || return
-    [ "$(inside md5sum $volume/db | cut -c -32)" = "$(plain dump latest --path $volume --tag complete $volume/db | md5sum | cut -c -32)" ]
+    [ "$(inside md5sum $volume/db | cut -c -32)" = "$(host_restic dump latest --path $volume --tag complete $volume/db | md5sum | cut -c -32)" ]
 }
 
 # Both directories are mount points, so the restore cannot rename them.
@@ -244,7 +248,7 @@ restores_the_machine() {
     inside node-agent backup now || return
     sums=$(inside sh -c "md5sum $files") || return
     key=$(<"$run/disks/cluster.key") || return
-    cut_power || return
+    cut_power_and_servers || return
     rm -r "$run/disks" || return
 
     boots || return
@@ -254,7 +258,7 @@ restores_the_machine() {
     within "$generous" inside true || return
     has "$(inside applianced config read node.yaml)" "$key" || return
     inside timeout 300 sh -c 'until node-agent backup status | grep "running .*restoring"; do sleep 0.1; done' || return
-    cut_power || return
+    cut_power_and_servers || return
     boots &&
         within 900 is_restored ||
         because "$(inside node-agent backup status)" || return
@@ -263,7 +267,7 @@ restores_the_machine() {
     is_mapped || return
 
     # The snapshot of this backup would take the number of a mapping that the next check releases.
-    within 900 state .checked || return
+    within 900 backup_state .checked || return
     has_no_snapshot
 }
 

@@ -25,12 +25,7 @@ builds() {
     build bad 1 'rdinit=/none panic=1' || return
     build good 2
 }
-# `publish BUILD` makes that build the release of the channel.
-publish() {
-    cp "$run/$1.upgrade" "$run/node0/web/release.upgrade" || return
-    "$repo/images/channel" "$run/node0/web" release.upgrade || return
-    pass_an_hour
-}
+
 # `is_told TEXT` waits for an alert.
 is_told() {
     within "$very_generous" was_told "$1" ||
@@ -50,7 +45,8 @@ cluster() {
     receive_alerts >"$run/receiver.log" 2>&1 &
 }
 rolls_back_a_bad_release() {
-    publish bad || return
+    publish_release bad || return
+    pass_an_hour || return
     is_told "rolled back from $bad" || return
     all_run "$old" || return
     [ "$(cat "$run"/node?/console.log | grep -ac 'Kernel panic')" = 3 ] ||
@@ -58,7 +54,8 @@ rolls_back_a_bad_release() {
 }
 
 takes() {
-    publish good || return
+    publish_release good || return
+    pass_an_hour || return
     is_told "the upgrade to $good is done: 3 of 3" || return
     all_run "$good"$'\n'
 }

@@ -23,44 +23,44 @@ is_right() {
 }
 node_status_has() { [[ $(on_machine "$1" node-agent status) == *"$2"* ]]; }
 
-has_no_warning() {
+has_no_time_warning() {
     [[ $(on_machine "$1" node-agent status) =~ ^node\  ]] &&
         ! node_status_has "$1" 'time server'
 }
 
-has_address() { [[ $(on_machine 1 ip -4 -o address show scope global) == *"$1"* ]]; }
-no() { ! "$@"; }
-# `soon COMMAND...` waits for COMMAND to succeed. The wait is shorter than the five minutes after which a machine would
-# ask its time servers again anyway.
-soon() {
+node1_has_address() { [[ $(on_machine 1 ip -4 -o address show scope global) == *"$1"* ]]; }
+node1_lacks_address() { ! node1_has_address "$1"; }
+# `before_next_poll COMMAND...` waits for COMMAND to succeed. The wait is shorter than the five minutes after which a
+# machine would ask its time servers again anyway.
+before_next_poll() {
     within 150 "$@" && return
     for node in 1 2; do on_machine $node sh -c 'date; node-agent status; initctl logs -n 15 time dhcp node-agent'; done
     because "not true: $*"
 }
 # Checks that node2 has the right time in its clock, its hardware clock and on its disk, and that its tunnel works.
 has_followed() {
-    soon is_right 2 date +%s || return
-    soon is_right 2 cat /sys/class/rtc/rtc0/since_epoch || return
-    soon is_right 2 cat /var/lib/cluster-os/clock || return
-    soon has_no_warning 2 || return
-    soon on_machine 2 ping -c 1 node1.mesh || return
-    soon on_machine 2 node-agent status --check || return
-    soon on_machine 1 node-agent status --check
+    before_next_poll is_right 2 date +%s || return
+    before_next_poll is_right 2 cat /sys/class/rtc/rtc0/since_epoch || return
+    before_next_poll is_right 2 cat /var/lib/cluster-os/clock || return
+    before_next_poll has_no_time_warning 2 || return
+    before_next_poll on_machine 2 ping -c 1 node1.mesh || return
+    before_next_poll on_machine 2 node-agent status --check || return
+    before_next_poll on_machine 1 node-agent status --check
 }
 
 dead_clocks() {
     APPLIANCE_QEMU='-rtc base=2012-01-01T00:00:00' appliance 2 || because "the machines do not start" || return
-    soon node_status_has 2 'no time server is known' || return
-    soon on_machine 2 node-agent status --check
+    before_next_poll node_status_has 2 'no time server is known' || return
+    before_next_poll on_machine 2 node-agent status --check
 }
 time_server() {
-    network '{ntp: 10.99.0.254}' || return
-    soon node_status_has 1 'no time server answers yet: 10.99.0.254' || return
+    apply_network '{ntp: 10.99.0.254}' || return
+    before_next_poll node_status_has 1 'no time server answers yet: 10.99.0.254' || return
     serve_time &
-    soon is_right 1 date +%s || return
-    soon is_right 1 cat /sys/class/rtc/rtc0/since_epoch
+    before_next_poll is_right 1 date +%s || return
+    before_next_poll is_right 1 cat /sys/class/rtc/rtc0/since_epoch
 }
-peer_time() { has_followed && soon has_no_warning 1; }
+peer_time() { has_followed && before_next_poll has_no_time_warning 1; }
 # The state after a boot from a hardware clock in a time zone east of Greenwich.
 local_time() {
     # shellcheck disable=SC2016 # the guest's shell expands it
@@ -68,26 +68,26 @@ local_time() {
         date -s @$(($(date +%s) + 10800)) &&
         hwclock -w -u &&
         initctl restart wg0 node-agent' || return
-    soon on_machine 2 ping -c 1 node1.mesh || return
+    before_next_poll on_machine 2 ping -c 1 node1.mesh || return
     on_machine 2 initctl start time || return
-    soon grep -qa 'the clock of this node is 3 h ahead of that of node1' "$run/node2/console.log" || return
+    before_next_poll grep -qa 'the clock of this node is 3 h ahead of that of node1' "$run/node2/console.log" || return
     has_followed
 }
 
 no_route() {
-    network '{ntp: 192.0.2.1}' || return
-    soon node_status_has 1 'no time server answers yet: 192.0.2.1' || return
+    apply_network '{ntp: 192.0.2.1}' || return
+    before_next_poll node_status_has 1 'no time server answers yet: 192.0.2.1' || return
     finds 'no time server'
 }
 
 vlan() {
-    network '{vlan: 20, address: 10.99.20.7/24, mtu: 1400}' || return
-    soon has_address 'eth0.20    inet 10.99.20.7/24' || return
-    soon no has_address 10.99.0.1/ || return
-    soon on_machine 1 grep -x 1400 /sys/class/net/eth0.20/mtu || return
-    network '{}' || return
-    soon has_address 10.99.0.1/24 || return
-    soon on_machine 1 test ! -e /sys/class/net/eth0.20
+    apply_network '{vlan: 20, address: 10.99.20.7/24, mtu: 1400}' || return
+    before_next_poll node1_has_address 'eth0.20    inet 10.99.20.7/24' || return
+    before_next_poll node1_lacks_address 10.99.0.1/ || return
+    before_next_poll on_machine 1 grep -x 1400 /sys/class/net/eth0.20/mtu || return
+    apply_network '{}' || return
+    before_next_poll node1_has_address 10.99.0.1/24 || return
+    before_next_poll on_machine 1 test ! -e /sys/class/net/eth0.20
 }
 
 check disk first

@@ -14,31 +14,30 @@ set -uo pipefail
 # shellcheck source=tests/kit/page.sh
 . "$repo/tests/kit/page.sh"
 
-# `by_ssh ADDRESS COMMAND...` runs COMMAND on the machine over SSH.
-by_ssh() {
+# `dbclient_at ADDRESS COMMAND...` runs COMMAND on the machine over SSH.
+dbclient_at() {
     local pid
     read -r pid _ <"$run/node0/pid"
     # setsid detaches dbclient from the terminal, on which it would ask for a password.
     setsid timeout 200 nsenter -t "$pid" -n dbclient -y -y -i "$run/key" "root@$1" "${@:2}" 2>&1
 }
-has_ssh() { by_ssh "${1:-10.99.0.1}" true </dev/null; }
-is_up() { inside node-agent status --check; }
+accepts_dbclient() { dbclient_at "${1:-10.99.0.1}" true </dev/null; }
 pids() { inside systemctl show --property MainPID "$@"; }
-# `yaml [LINE...]` prints a node.yaml with the cluster's key, or with $key, and these lines.
-yaml() {
+# `node_yaml_with [LINE...]` prints a node.yaml with the cluster's key, or with $key, and these lines.
+node_yaml_with() {
     printf '%s\n' "cluster: {auth_key: ${key:-$(<"$run/disks/cluster.key")}}" 'discovery: {lan: true, node_name: node1}' "$@"
 }
 
-# `apply [LINE...]` applies that file. A trial outlasts the test, unless $seconds is set.
-apply() {
-    inside sh -c "echo $(yaml "$@" | base64 -w 0) | base64 -d | node-agent config apply - --timeout ${seconds:-3600} 2>&1"
+# `apply_node_yaml [LINE...]` applies that file. A trial outlasts the test, unless $seconds is set.
+apply_node_yaml() {
+    inside sh -c "echo $(node_yaml_with "$@" | base64 -w 0) | base64 -d | node-agent config apply - --timeout ${seconds:-3600} 2>&1"
 }
-# `on_partition SCRIPT` runs SCRIPT while the partition is mounted on /mnt, as its owner does it.
-on_partition() {
+# `with_config_mounted SCRIPT` runs SCRIPT while the partition is mounted on /mnt, as its owner does it.
+with_config_mounted() {
     inside sh -c "mount -t vfat /dev/config /mnt && { $1; } 2>&1; ended=\$?; umount /mnt && exit \$ended"
 }
 
-stored() { on_partition 'cat /mnt/node.yaml'; }
+stored() { with_config_mounted 'cat /mnt/node.yaml'; }
 
 # Attaches a second disk, whose partition config has a repair file with another key.
 strangers_disk() {
@@ -47,7 +46,7 @@ strangers_disk() {
     truncate -s 8M "$disk" || return
     sfdisk -q "$disk" <<<$'label: gpt\nsize=1M\nsize=4M, name=config' || return
     mformat -i "$disk@@2M" -T 8192 :: || return
-    key=$(openssl rand -base64 32) yaml | mcopy -i "$disk@@2M" - ::repair-node1.yaml
+    key=$(openssl rand -base64 32) node_yaml_with | mcopy -i "$disk@@2M" - ::repair-node1.yaml
 }
 start() {
     mkfifo "$run"/monitor.{in,out} || return
@@ -67,23 +66,23 @@ build_refuses() {
 harmless() {
     local before
     before=$(pids gossip node-agent dhcp) || return
-    has "$(apply $'network:\n\tmtu: 1400')" 'line 4: network: the line is indented with a tab' 'nothing was changed' || return
-    has "$(apply '# a comment' 'roles: {k3s: true}')" '+ roles.k3s: true' 'only after a reboot' 'stored, and applied' || return
+    has "$(apply_node_yaml $'network:\n\tmtu: 1400')" 'line 4: network: the line is indented with a tab' 'nothing was changed' || return
+    has "$(apply_node_yaml '# a comment' 'roles: {k3s: true}')" '+ roles.k3s: true' 'only after a reboot' 'stored, and applied' || return
     has "$(inside env 'EDITOR=sed -i /^roles/d' node-agent config edit)" '- roles.k3s: true' 'stored, and applied' || return
-    [ "$(stored)" = "$(yaml '# a comment')" ] || because "the partition has: $(stored)" || return
+    [ "$(stored)" = "$(node_yaml_with '# a comment')" ] || because "the partition has: $(stored)" || return
     [ "$(pids gossip node-agent dhcp)" = "$before" ] || because "a unit has restarted"
 }
 
 confirmed() {
     local before
     before=$(pids gossip dhcp) || return
-    has "$(apply "$login" 'firewall: {allow: [22]}')" 'PC\user' 'SSH starts' 'restart: node-agent' 'applied, on trial' || return
-    within "$generous" has_ssh || because "no SSH: $(inside initctl status ssh)" || return
+    has "$(apply_node_yaml "$login" 'firewall: {allow: [22]}')" 'PC\user' 'SSH starts' 'restart: node-agent' 'applied, on trial' || return
+    within "$generous" accepts_dbclient || because "no SSH: $(inside initctl status ssh)" || return
     within "$generous" status_has 'open ports: 22, ' &&
         status_has 'is on trial' ||
         because "$(inside node-agent status)" || return
     [[ $(stored) != *login* ]] || because "the change is stored before it is confirmed" || return
-    has "$(by_ssh 10.99.0.1 node-agent config confirm </dev/null)" 'confirmed, and stored' || return
+    has "$(dbclient_at 10.99.0.1 node-agent config confirm </dev/null)" 'confirmed, and stored' || return
     has "$(stored)" "$login" || return
     [ "$(pids gossip dhcp)" = "$before" ] || because "a unit has restarted without need"
 }
@@ -100,51 +99,51 @@ openssh() {
 # The connection that closes the port of SSH stays open, and must not confirm the change.
 old_login() {
     local said
-    said=$(yaml "$login" 'firewall: {allow: [80]}' |
-        by_ssh 10.99.0.1 'node-agent config apply - --timeout 3600; node-agent config confirm' 2>&1) || true
+    said=$(node_yaml_with "$login" 'firewall: {allow: [80]}' |
+        dbclient_at 10.99.0.1 'node-agent config apply - --timeout 3600; node-agent config confirm' 2>&1) || true
     has "$said" 'firewall.allow lacks 22' 'applied, on trial' 'this SSH connection is older than the change' || return
-    has "$(apply "$login" 'firewall: {allow: [22]}')" 'stored, and applied' || return
-    within "$generous" has_ssh
+    has "$(apply_node_yaml "$login" 'firewall: {allow: [22]}')" 'stored, and applied' || return
+    within "$generous" accepts_dbclient
 }
 
-has_address() { [ "$(inside ip -4 -o address show dev eth0 | awk '{ print $4 }')" = "$1" ]; }
+has_only_address() { [ "$(inside ip -4 -o address show dev eth0 | awk '{ print $4 }')" = "$1" ]; }
 # The change stops SSH, which kills the command that has asked for it.
 timed_out() {
     local lines=('firewall: {allow: [22]}' 'network: {address: 10.99.0.77/24}')
-    apply "$login" "${lines[@]}" &&
-        within "$generous" has_address 10.99.0.77/24 &&
-        within "$generous" has_ssh 10.99.0.77 ||
+    apply_node_yaml "$login" "${lines[@]}" &&
+        within "$generous" has_only_address 10.99.0.77/24 &&
+        within "$generous" accepts_dbclient 10.99.0.77 ||
         because "the new address is not in force: $(inside ip address)" || return
-    yaml "${lines[@]}" | by_ssh 10.99.0.77 node-agent config apply - --timeout 10 &
+    node_yaml_with "${lines[@]}" | dbclient_at 10.99.0.77 node-agent config apply - --timeout 10 &
     within "$generous" status_has 'was rolled back' &&
-        within "$generous" has_address 10.99.0.1/24 &&
-        within "$generous" has_ssh ||
+        within "$generous" has_only_address 10.99.0.1/24 &&
+        within "$generous" accepts_dbclient ||
         because "it is not rolled back: $(inside initctl logs -n 9 node-yaml) $(inside ip address)" || return
     has "$(inside sh -c 'node-agent config confirm 2>&1')" 'it has timed out'
 }
 
-has_other_key() { is_up && ! same_node; }
+has_other_key() { is_node1_healthy && ! same_node; }
 another_key() {
     local said other
     other=$(openssl rand -base64 32) || return
-    said=$(key=$other apply "$login" 'firewall: {allow: [22]}') || return
+    said=$(key=$other apply_node_yaml "$login" 'firewall: {allow: [22]}') || return
     [[ $said != *"$other"* ]] || because "the key is shown" || return
     has "$said" '+ cluster.auth_key: (not shown)' 'applied, on trial' || return
     within "$generous" has_other_key || because "the key is not in force: $(inside initctl status)" || return
-    has "$(apply "$login" 'firewall: {allow: [22]}')" 'stored, and applied' || return
+    has "$(apply_node_yaml "$login" 'firewall: {allow: [22]}')" 'stored, and applied' || return
     within "$generous" same_node || return
-    within "$generous" is_up
+    within "$generous" is_node1_healthy
 }
 
 units() {
-    on_partition "printf '[unit.web]\\nexec = [\"sleep\", \"1d\"]\\n' >/mnt/units.d/web.toml" &&
+    with_config_mounted "printf '[unit.web]\\nexec = [\"sleep\", \"1d\"]\\n' >/mnt/units.d/web.toml" &&
         inside initctl reload &&
         within "$generous" inside initctl status web || because "the unit does not run" || return
-    on_partition 'echo [unit.bad >/mnt/units.d/bad.toml' || return
+    with_config_mounted 'echo [unit.bad >/mnt/units.d/bad.toml' || return
     has "$(inside sh -c 'initctl reload 2>&1; echo "exit $?"')" bad.toml:1 'exit 78' || return
     status_has 'is left out' || return
     finds 'is left out' || return
-    on_partition 'rm /mnt/units.d/bad.toml /mnt/units.d/web.toml && initctl reload' || return
+    with_config_mounted 'rm /mnt/units.d/bad.toml /mnt/units.d/web.toml && initctl reload' || return
     ! inside initctl status web || because "the unit stays" || return
     ! status_has 'is left out' || because "the problem stays"
 }
@@ -153,7 +152,7 @@ repair() {
     local before
     before=$(stored) || return
     cp --sparse=always "$run/image" "$run/stick" || return
-    yaml "$login" '# repaired' | mcopy -i "$run/stick@@513M" - ::repair-node1.yaml ||
+    node_yaml_with "$login" '# repaired' | mcopy -i "$run/stick@@513M" - ::repair-node1.yaml ||
         return
     monitor "drive_add 0 if=none,id=stick,format=raw,file=$run/stick" 'device_add virtio-blk-pci,drive=stick,bus=spare'
     within "$generous" status_has 'has replaced node.yaml' || because "no repair: $(inside node-agent status)" || return
@@ -168,17 +167,17 @@ repair() {
 # The machine loses its power during a trial that has no login, and in the middle of a store whose file has a tab.
 last_good() {
     local said
-    said=$(on_partition "printf 'network:\\n\\tntp: 192.168.1.1\\n' >>/mnt/node.yaml; node-agent config; echo \"exit \$?\"")
+    said=$(with_config_mounted "printf 'network:\\n\\tntp: 192.168.1.1\\n' >>/mnt/node.yaml; node-agent config; echo \"exit \$?\"")
     has "$said" 'node.yaml on the partition config: line 6: network: the line is indented with a tab' 'exit 78' || return
 
-    has "$(apply)" 'SSH stops' 'applied, on trial' || return
+    has "$(apply_node_yaml)" 'SSH stops' 'applied, on trial' || return
     # Fakes an interrupted store: store.tmp has the file and its checksum, and node.yaml is empty.
-    on_partition 'cd /mnt && { cat node.yaml; sha256sum <node.yaml | cut -c -64 | xxd -r -p; } >store.tmp; : >node.yaml; cd /' || return
+    with_config_mounted 'cd /mnt && { cat node.yaml; sha256sum <node.yaml | cut -c -64 | xxd -r -p; } >store.tmp; : >node.yaml; cd /' || return
 
     # The command runs in the background, since the shell of a machine that reboots never answers.
     inside sh -c 'echo b >/proc/sysrq-trigger &' || true
     within "$generous" has_started 2 &&
-        within "$generous" has_ssh ||
+        within "$generous" accepts_dbclient ||
         because "there is no SSH after the reboot" || return
     within "$generous" status_has 'node id' || return
     same_node || return
@@ -187,7 +186,7 @@ last_good() {
         'not confirmed before the reboot' 'its auth_key is not that of this machine' || return
 
     has "$(inside env "EDITOR=sed -i /^network/,\$d" node-agent config edit)" 'stored, and applied' || return
-    within "$generous" is_up
+    within "$generous" is_node1_healthy
 }
 
 # `has_nested_address ADDRESS` succeeds if the stored node.yaml has virtual_ip below `capabilities`, and not at the top.
@@ -200,10 +199,10 @@ has_nested_address() {
 virtual_ip() {
     inside sh -c '{ cat /etc/cluster-os/node.yaml; echo virtual_ip: 10.99.0.50; } | node-agent config apply -' &&
         has_nested_address 10.99.0.50 || because "the command has stored: $(stored)" || return
-    on_partition 'echo virtual_ip: 10.99.0.51 >>/mnt/node.yaml' || return
+    with_config_mounted 'echo virtual_ip: 10.99.0.51 >>/mnt/node.yaml' || return
     inside sh -c 'echo b >/proc/sysrq-trigger &' || true
     within "$generous" has_started 3 || return
-    within "$generous" is_up || return
+    within "$generous" is_node1_healthy || return
     has_nested_address 10.99.0.51 || because "the boot has left: $(stored)"
 }
 

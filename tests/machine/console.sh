@@ -38,10 +38,10 @@ start() {
     local devices="-device VGA,romfile= -device pcie-root-port,id=spare -drive if=virtio,format=raw,file=$run/cidata"
     APPLIANCE_QEMU="-monitor pipe:$run/monitor $devices $agent_devices" appliance 1
 }
-has_route() { [[ $(inside ip route) == *10.7.0.0/16* ]]; }
 nocloud() {
     inside test -s /root/.ssh/authorized_keys || because "the volume's SSH key has no login" || return
-    within "$generous" has_route || because "the volume's route is missing: $(inside ip route)"
+    within "$generous" node1_has_route 10.7.0.0/16 ||
+        because "the volume's route is missing: $(inside ip route)"
 }
 guest_agent() { agent_answers 10.99.0.1 && agent_freezes; }
 
@@ -114,25 +114,25 @@ commands() {
         rm /run/image'
 }
 
-# `prints TEXT COMMAND` checks that the shell command prints TEXT on the machine.
-prints() {
+# `shell_prints TEXT COMMAND` checks that the shell command prints TEXT on the machine.
+shell_prints() {
     local said
     said=$(inside sh -c "$2 2>&1") || true
     [[ $said == *"$1"* ]] || because "'$2' prints: $said"
 }
 tools() {
-    prints 'Virtio' lspci || return
-    prints 'driver: virtio_net' 'ethtool -i eth0' || return
-    prints smartmontools 'smartctl --version' || return
-    prints 'Usage: crontab' 'busybox crontab --help' || return
-    prints 'Usage: telnetd' 'busybox telnetd --help' || return
-    prints 111/tcp 'grep ^sunrpc /etc/services' || return
-    prints 10.99.0.254 'ping -c 1 10.99.0.254 >/dev/null; ipneigh'
+    shell_prints 'Virtio' lspci || return
+    shell_prints 'driver: virtio_net' 'ethtool -i eth0' || return
+    shell_prints smartmontools 'smartctl --version' || return
+    shell_prints 'Usage: crontab' 'busybox crontab --help' || return
+    shell_prints 'Usage: telnetd' 'busybox telnetd --help' || return
+    shell_prints 111/tcp 'grep ^sunrpc /etc/services' || return
+    shell_prints 10.99.0.254 'ping -c 1 10.99.0.254 >/dev/null; ipneigh'
 }
 
 trim() {
     inside initctl start ssd-trim &&
-        within "$generous" prints 'trimmed on /dev/vd' 'initctl logs ssd-trim'
+        within "$generous" shell_prints 'trimmed on /dev/vd' 'initctl logs ssd-trim'
 }
 
 has_driver() { inside test -e /sys/module/virtio_scsi; }
@@ -142,21 +142,20 @@ hotplug() {
     within "$generous" has_driver || because "the driver is not loaded: $(inside dmesg | tail -n 5)"
 }
 
-# `note TEXT` has the kernel log TEXT, and waits until it is in the unit's log.
-note() {
+# `log_by_kernel TEXT` has the kernel log TEXT, and waits until it is in the unit's log.
+log_by_kernel() {
     inside sh -c "echo '$1' >/dev/kmsg" &&
         { within "$generous" is_logged "$1" || because "\"$1\" is not logged"; }
 }
 
 kernel_log() {
-    note 'first note' || return
-    note 'second note' || return
+    log_by_kernel 'first note' || return
+    log_by_kernel 'second note' || return
     inside initctl restart kernel-events --wait || return
-    note 'third note' || return
+    log_by_kernel 'third note' || return
     [ "$(kernel_lines 'first note' | wc -l)" = 1 ] || because "a restart repeats lines: $(kernel_lines note)"
 }
 
-is_up() { inside node-agent status --check; }
 new_identity() {
     local before key
     before=$(inside node-agent info | grep '^node id') || return
@@ -164,7 +163,7 @@ new_identity() {
     # The command runs in the background, since the shell of a machine that reboots never answers.
     inside sh -c 'node-agent new-identity >/var/said 2>&1 &'
     within "$generous" has_started 2 || because "the machine does not reboot: $(inside cat /var/said)" || return
-    within "$generous" is_up || because "the new node is not healthy: $(is_up)" || return
+    within "$generous" is_node1_healthy || because "the new node is not healthy: $(is_node1_healthy)" || return
     [[ $(inside node-agent info) != *"$before"* ]] || because "it has kept its identity" || return
     displays 'host key SHA256:' &&
         [ "$(host_key)" != "$key" ] ||
@@ -188,21 +187,21 @@ pause() {
 
 time_of_the_host() {
     local ahead=7200
-    agent set-time '.error.desc | contains("before this program was built")' '"time":1' || return
-    agent set-time '.return == {}' "\"time\":$((EPOCHSECONDS + ahead))000000000" || return
+    ask_guest_agent set-time '.error.desc | contains("before this program was built")' '"time":1' || return
+    ask_guest_agent set-time '.return == {}' "\"time\":$((EPOCHSECONDS + ahead))000000000" || return
     # The reply is in nanoseconds, and must be within ten minutes of the time that was set.
-    agent get-time ".return / 1e9 - now - $ahead | fabs < 600" || return
+    ask_guest_agent get-time ".return / 1e9 - now - $ahead | fabs < 600" || return
     # Without an argument, the time comes from the hardware clock, which the request above has set.
     inside date -s "@$EPOCHSECONDS" || return
-    agent set-time '.return == {}' || return
-    agent get-time ".return / 1e9 - now - $ahead | fabs < 600"
+    ask_guest_agent set-time '.return == {}' || return
+    ask_guest_agent get-time ".return / 1e9 - now - $ahead | fabs < 600"
 }
 # The server is past 2030 on any host.
 years=$((4 * 365 * 86400))
 time_of_a_server() {
     set_server_ahead "$years"
     serve_time &
-    network '{ntp: 10.99.0.254}' || return
+    apply_network '{ntp: 10.99.0.254}' || return
     gets_ahead "$years"
 }
 # To the machine, this looks like a pause that has also stopped its hardware clock.

@@ -27,7 +27,6 @@ image() {
 }
 # `crashes once|twice` power-cycles the machine with that product name, which the wrapper of `image` reads.
 crashes() { power_off && APPLIANCE_QEMU="-smbios type=1,product=$1" power_on; }
-is_unhealthy() { ! inside node-agent status --check; }
 
 first_boot() {
     appliance 1 || return
@@ -40,7 +39,7 @@ one_crash() {
     within "$generous" has_started 1 || return
     within "$generous" same_node || return
     status_has 'runs from memory' || because "the status is: $(inside node-agent status)" || return
-    is_unhealthy
+    ! is_node1_healthy
 }
 
 two_crashes() {

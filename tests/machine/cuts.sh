@@ -18,7 +18,7 @@ echo "SEED=$seed"
 
 # Runs fsck on a copy of the disk, so that the machine still boots from the unrepaired state. The data partition must be
 # clean after a journal replay. The ESP has no journal, so a dirty bit and lost clusters are tolerated.
-is_whole() {
+is_disk_whole() {
     local copy=$run/copy
     cp --sparse=always "$run/disks/node1.img" "$copy" || return
     dd if="$copy" of="$run/esp" bs=1M skip=1 count=512 conv=sparse status=none || return
@@ -41,7 +41,7 @@ start() {
 }
 
 comes_back() {
-    is_whole || return
+    is_disk_whole || return
     start || return
     same_node
 }
@@ -58,7 +58,7 @@ first_start() {
     cut_within 3 || return
     announced_id=$(sed -n "s/.*this node's id is \([^ ]*\) from now on.*/\1/p" "$run/node1/console.log")
 
-    is_whole || return
+    is_disk_whole || return
     start || return
     inside node-agent info >"$run/before" || return
     if [ -n "$announced_id" ]; then
@@ -78,8 +78,8 @@ running() {
     cut_within 10 || return
     comes_back
 }
-# `keeps VERSION` waits until the node runs that image and has marked it good.
-keeps() {
+# `keeps_image VERSION` waits until the node runs that image and has marked it good.
+keeps_image() {
     within "$generous" status_has "system     $1"$'\n' || because "it does not keep $1: $(inside node-agent status)"
 }
 
@@ -98,7 +98,7 @@ keeping() {
     cut_within 2 || return
 
     comes_back || return
-    keeps "$(version_of 1)"
+    keeps_image "$(version_of 1)"
 }
 # Cuts the power during an upgrade. Afterwards the node must run the new image, or accept the upgrade again.
 upgrade() {
@@ -113,7 +113,7 @@ ending() {
     inside sh -c 'initctl poweroff >/dev/null &' || return
     cut_within 2 || return
     comes_back || return
-    keeps "$(version_of 2)"
+    keeps_image "$(version_of 2)"
 }
 
 systems() {

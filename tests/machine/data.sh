@@ -21,15 +21,13 @@ entries='disks:
   /var/lib/longhorn: {serial: SCSI}
   /srv/late: {label: data}'
 
-# `await_status TEXT` waits until the status has TEXT.
-await_status() { within "$generous" status_has "$1" || because "the status lacks \"$1\": $(inside node-agent status)"; }
 # `is_mounted PATH TYPE` succeeds if PATH is on a file system of that type.
 is_mounted() { [ "$(inside findmnt -n -o FSTYPE -d backward -f "$1")" = "$2" ]; }
 mounts() { within "$generous" is_mounted "$@" || because "$1 is not $2: $(inside node-agent status)"; }
 takes_no_writes() { [[ $(inside touch "$1/file") == *'Read-only file system'* ]] || because "$1 takes writes"; }
 to_partition() { mcopy -D o -i "$run/disks/node1.img@@513M" - "::$1"; }
 
-on_partition() {
+edit_config_and_reload() {
     inside sh -c "mount -t vfat /dev/config /media &&
         cd /media &&
         $1
@@ -101,7 +99,7 @@ files_for_k3s() {
     [ "$(inside stat -L -c %a /etc/rancher/k3s/registries.yaml)" = 600 ] ||
         because "others can read registries.yaml" || return
     inside touch "$k3s/agent/images/own.tar" || return
-    on_partition 'rm manifests/old.yaml images/APP.TAR' || return
+    edit_config_and_reload 'rm manifests/old.yaml images/APP.TAR' || return
     [ "$(inside find "$k3s/agent/images" "$k3s/server/manifests" -type f)" = "$k3s/agent/images/own.tar"$'\n'"$manifest" ] ||
         because "the copies are: $(inside find "$k3s" -type f)"
 }

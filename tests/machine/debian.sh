@@ -73,8 +73,8 @@ build_previous() {
     [ "$(wc -l <"$run/changes")" = 2 ] || because "the images do not differ in one package: $(<"$run/changes")"
 }
 
-# `runs FILE` waits until the machine runs that image and its kernel, has marked it good, and is healthy.
-runs() {
+# `runs_build FILE` waits until the machine runs that image and its kernel, has marked it good, and is healthy.
+runs_build() {
     within "$generous" status_has "system     $(version "$1")"$'\n' &&
         within "$generous" inside initctl status ||
         because "it does not run $(version "$1"): $(inside node-agent status; inside initctl status)" || return
@@ -90,7 +90,7 @@ boots() {
     rm -rf "$run/disks" || return
     ln -f "$run/$1" "$run/image" || return
     appliance 1 || because "the machine does not come up: $(tail -n 5 "$run/node1/console.log")" || return
-    runs "$1" || return
+    runs_build "$1" || return
     inside node-agent info >"$run/before"
 }
 
@@ -99,7 +99,7 @@ upgrades() {
     offer "$1" || return
     inside node-agent upgrade "$url" || return
     inside initctl reboot || return
-    runs "$1" || return
+    runs_build "$1" || return
     same_node
 }
 

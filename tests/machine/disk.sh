@@ -94,11 +94,11 @@ late_router() {
     kill -STOP "$pid" || return
     within "$generous" lacks_address || ended=1
     kill -CONT "$pid"
-    [ "$ended" = 0 ] || echo "the screen does not ask for a DHCP server, but says: $(screen)"
+    [ "$ended" = 0 ] || echo "the screen does not ask for a DHCP server, but says: $(screen_of_node2)"
     return "$ended"
 }
-screen() { appliance exec 2 cat /dev/vcs1; }
-lacks_address() { [[ $(screen) == *'no address yet'* ]]; }
+screen_of_node2() { appliance exec 2 cat /dev/vcs1; }
+lacks_address() { [[ $(screen_of_node2) == *'no address yet'* ]]; }
 panics() {
     status_has "system     $old again, because $bad did not become good" &&
         status_has panic ||

@@ -25,27 +25,26 @@ first_start() {
     start || return
     inside node-agent info >"$run/before"
 }
-# `configure FILE` writes standard input to FILE on the partition `config`.
-configure() { mcopy -D o -i "$image@@513M" - "::$1"; }
+# `write_to_config FILE` writes standard input to FILE on the partition `config`.
+write_to_config() { mcopy -D o -i "$image@@513M" - "::$1"; }
 # `complains TEXT` checks that `node-agent status` and the console report the problem TEXT, and that the node is
 # unhealthy.
 complains() {
     status_has "wrong      $1" || because "the status does not say \"$1\": $(inside node-agent status)" || return
-    ! is_healthy >"$run/said" &&
+    ! is_node1_healthy >"$run/said" &&
         grep -q 'unable to use the disk' "$run/said" ||
         because "its check says: $(<"$run/said")" || return
     types ''
     within "$generous" shows "wrong      $1" || because "the console does not say \"$1\""
 }
-is_healthy() { inside node-agent status --check; }
 
 # Succeeds if the console has the page in colour. Its copy in the log has none.
-has_page() { grep -qa $'^\e\\[[0-9;]*mnode1 is healthy' "$run/node1/console.log"; }
+has_coloured_page() { grep -qa $'^\e\\[[0-9;]*mnode1 is healthy' "$run/node1/console.log"; }
 serial() {
     within "$generous" shows '| peers      0, 0 connected' || because "the state is not in the log" || return
-    ! has_page &&
+    ! has_coloured_page &&
         types '' &&
-        within "$generous" has_page || because "Enter does not show the state" || return
+        within "$generous" has_coloured_page || because "Enter does not show the state" || return
     ! within 10 shows 'login:' || because "there is a login, which node.yaml does not allow"
 }
 
@@ -70,7 +69,7 @@ larger() {
     appliance stop || return
     truncate -s +1001M "$image" || return
     openssl genpkey -algorithm ed25519 -out "$key" || return
-    openssl pkey -in "$key" -pubout | sed 's/$/\r/' | iconv -t UTF-16 | configure upgrade.pub || return
+    openssl pkey -in "$key" -pubout | sed 's/$/\r/' | iconv -t UTF-16 | write_to_config upgrade.pub || return
 
     start || return
     same_node || return
@@ -81,7 +80,7 @@ larger() {
     [[ $(inside node-agent upgrade "$url") == *'the same as'* ]] || because "$(inside node-agent upgrade "$url")"
 }
 full() {
-    is_healthy || return
+    is_node1_healthy || return
     # fallocate takes all but a megabyte, and cat the rest.
     # shellcheck disable=SC2016 # the guest's shell expands it
     inside sh -c 'fallocate -l $(($(df -k /var | awk "END { print \$4 }") * 1024 - 999999)) /var/large
@@ -98,7 +97,7 @@ missing() {
     shows 'the partition for data was missing' || because "the console does not say so" || return
     complains '/var is full' || return
     inside sh -c 'rm /var/large /var/rest && sync' || return
-    is_healthy
+    is_node1_healthy
 }
 
 failing() {
@@ -114,7 +113,7 @@ frozen() {
         echo 1 >frozen/cgroup.procs &&
         echo 1 >frozen/cgroup.freeze' || return
     within "$generous" has_started 2 || because "the machine does not restart" || return
-    within "$generous" is_healthy || return
+    within "$generous" is_node1_healthy || return
     same_node
 }
 read_only() {
@@ -147,7 +146,7 @@ repaired() {
     data="$image?offset=$(data_offset)" || return
     e2fsck -f -y "$data" || true
     debugfs -w -f - "$data" <<<$'clri /lib/cluster-os/identity.json\nssv state 2' || return
-    printf '[unit.watchdog]\nenabled = false\n' | configure units.d/off.toml || return
+    printf '[unit.watchdog]\nenabled = false\n' | write_to_config units.d/off.toml || return
     power_on || return
     within "$generous" shows 'identity.json, and no new one is made' ||
         because "it does not say so: $(inside node-agent info)" || return

@@ -13,10 +13,10 @@ set -uo pipefail
 
 export APPLIANCE_FIRMWARE=${APPLIANCE_FIRMWARE:-bios}
 web=$run/node0/web store=/var/lib/cluster-os-k3s
-sum() { sha256sum <"$run/$1" | cut -d ' ' -f 1; }
+sha256_of() { sha256sum <"$run/$1" | cut -d ' ' -f 1; }
 # `k3s_section SOURCE FILE` prints the section of node.yaml that names SOURCE, with the checksum of $run/FILE.
 k3s_section() {
-    echo "roles: {k3s: true, capabilities: {k3s_binary: {arm64: {source: /none, sha256: $(sum image.upgrade)}, amd64: {source: '$1', sha256: $(sum "$2")}}}}"
+    echo "roles: {k3s: true, capabilities: {k3s_binary: {arm64: {source: /none, sha256: $(sha256_of image.upgrade)}, amd64: {source: '$1', sha256: $(sha256_of "$2")}}}}"
 }
 
 # `set_k3s_source K SOURCE FILE` applies that section to the node.yaml of machine K.
@@ -30,15 +30,15 @@ await_node_status() {
     within "$generous" has_status "$@" || because "the status lacks \"$2\": $(on_machine "$1" node-agent status)"
 }
 
-# `runs K MINOR` waits until machine K runs that k3s. The wait is shorter than the five minutes after which k3s would
-# start anyway, without a unit that hangs.
-runs() {
+# `runs_k3s_minor K MINOR` waits until machine K runs that k3s. The wait is shorter than the five minutes after which
+# k3s would start anyway, without a unit that hangs.
+runs_k3s_minor() {
     within 200 on_machine "$1" grep -qsx "$2" /run/k3s-runs ||
         because "node$1 does not run $2: $(on_machine "$1" initctl logs k3s-binary)"
 }
 
 # `has_only K FILE` succeeds if $run/FILE is the only k3s in the store of machine K, which names it by its checksum.
-has_only() { [ "$(on_machine "$1" sh -c "ls $store | xargs")" = "$(sum "$2") selected" ]; }
+has_only() { [ "$(on_machine "$1" sh -c "ls $store | xargs")" = "$(sha256_of "$2") selected" ]; }
 keeps_only() { within "$generous" has_only "$@" || because "node$1 has $(on_machine "$1" ls "$store")"; }
 
 release() {
@@ -72,20 +72,20 @@ from_the_web() {
     on_machine 2 initctl stop k3s-binary || return
     cp "$run/k3s-35" "$web/k3s" || return
     on_machine 1 initctl restart k3s-binary || return
-    runs 1 35 || return
+    runs_k3s_minor 1 35 || return
     within "$generous" on_machine 1 node-agent status --check
 }
 
 from_a_peer() {
     rm "$web/k3s" || return
     on_machine 2 initctl start k3s-binary || return
-    runs 2 35 || return
+    runs_k3s_minor 2 35 || return
     on_machine 2 initctl logs k3s-binary | grep 'from the peer'
 }
 
 only_for_members() {
     local answer
-    answer=$(on_machine 2 wget -O /dev/null "http://node1.mesh:7123/$(sum k3s-35)") || true
+    answer=$(on_machine 2 wget -O /dev/null "http://node1.mesh:7123/$(sha256_of k3s-35)") || true
     [[ $answer == *' 404 '* ]] || because "a request without the key gets: $answer" || return
     answer=$(on_machine 2 wget -O /dev/null http://10.99.0.1:7123/) || true
     [[ $answer == *'Connection refused'* ]] || because "a request on the LAN gets: $answer"
@@ -93,21 +93,21 @@ only_for_members() {
 wrong_files() {
     cp "$run"/k3s-* "$web/" || return
     set_k3s_source 1 http://10.99.0.254/k3s-37 k3s-36 || return
-    await_node_status 1 "its SHA-256 is $(sum k3s-37)" || return
+    await_node_status 1 "its SHA-256 is $(sha256_of k3s-37)" || return
     set_k3s_source 1 http://10.99.0.254/k3s-arm64 k3s-arm64 || return
     await_node_status 1 'it is for arm64, and this machine is amd64' || return
     # shellcheck disable=SC2016 # the machine's shell expands it
     on_machine 1 sh -c 'fallocate -l $(($(df -k /var | awk "END { print \$4 }") * 1024 - 30000000)) /var/large' || return
     set_k3s_source 1 http://10.99.0.254/k3s-36 k3s-36 || return
     await_node_status 1 '/var lacks' || return
-    runs 1 35 || return
+    runs_k3s_minor 1 35 || return
     keeps_only 1 k3s-35
 }
 wrong_option() {
     on_machine 2 sh -c '{ cat /etc/cluster-os/node.yaml; echo "k3s: {agent: {snapshotter: tpyo}}"; } | node-agent config apply -' || return
     on_machine 2 rm /run/k3s-runs || return
     await_node_status 2 'a change of node.yaml was rolled back: the unit k3s' || return
-    runs 2 35 || return
+    runs_k3s_minor 2 35 || return
     [[ $(on_machine 2 applianced config read failed.yaml) == *tpyo* ]] || because "the edit is lost" || return
     [[ $(on_machine 2 applianced config read node.yaml) != *tpyo* ]] || because "the next boot has the wrong option"
 }
@@ -115,7 +115,7 @@ wrong_option() {
 drains_and_changes() {
     local calls
     on_machine 1 sh -c 'mkdir -p /var/lib/rancher/k3s/agent; rm /var/large; k3s kubeconfig >/var/lib/rancher/k3s/agent/kubelet.kubeconfig' || return
-    runs 1 36 || return
+    runs_k3s_minor 1 36 || return
     keeps_only 1 k3s-36 || return
     within "$generous" on_machine 1 test ! -e /run/appliance/k3s-must-uncordon || return
     calls=$(on_machine 1 cat /run/k3s-calls)
@@ -135,25 +135,27 @@ power_cut() {
     power_off || return
     APPLIANCE_CONFIG=$(k3s_section /data/k3s k3s-37) APPLIANCE_QEMU='' power_on
     within "$generous" has_started 1 || return
-    runs 1 36 || return
+    runs_k3s_minor 1 36 || return
     await_node_status 1 'unable to fetch k3s from /data/k3s' || return
     keeps_only 1 k3s-36 || return
 
     cp "$run/k3s-37" "$web/" || return
     on_machine 1 sh -c 'wget -q -O /data/new http://10.99.0.254/k3s-37 && mv /data/new /data/k3s' || return
-    runs 1 37
+    runs_k3s_minor 1 37
 }
-# `refused TEXT` checks that the machine answers the upgrade file at $url with TEXT.
-refused() { [[ $(inside node-agent upgrade "$url") == *"$1"* ]] || because "$(inside node-agent upgrade "$url")"; }
+# `refuses_offered_file TEXT` checks that the machine answers the upgrade file at $url with TEXT.
+refuses_offered_file() {
+    [[ $(inside node-agent upgrade "$url") == *"$1"* ]] || because "$(inside node-agent upgrade "$url")"
+}
 owner_signs() {
     ssh-keygen -q -t ed25519 -N '' -f "$run/id" || return
-    refused 'this image has no key for upgrades' || return
+    refuses_offered_file 'this image has no key for upgrades' || return
     inside sh -c "mount -t vfat /dev/config /media && echo '$(<"$run/id.pub")' >/media/upgrade.pub; umount /media" || return
-    refused 'it is not signed' || return
+    refuses_offered_file 'it is not signed' || return
     ssh-keygen -Y sign -n clusteros-upgrade -f "$run/id" "$run/image.upgrade" || return
     cat "$run/image.upgrade.sig" >>"$run/image.upgrade" || return
     # The signature is verified before the version, so this refusal proves that the signature was accepted.
-    refused 'the same as'
+    refuses_offered_file 'the same as'
 }
 
 step release release

@@ -4,9 +4,9 @@
 agent_devices="-chardev socket,id=agent,path=$run/agent,server=on,wait=off -device virtio-serial-pci"
 agent_devices+=" -device virtserialport,chardev=agent,name=org.qemu.guest_agent.0"
 
-# `agent COMMAND [FILTER [ARGUMENTS]]` sends guest-COMMAND as Proxmox does, on a new connection and behind
+# `ask_guest_agent COMMAND [FILTER [ARGUMENTS]]` sends guest-COMMAND as Proxmox does, on a new connection and behind
 # guest-sync-delimited. It succeeds if the reply satisfies the jq FILTER. Without one it expects no reply.
-agent() {
+ask_guest_agent() {
     local id=$((RANDOM + 1)) line='' reply='' from to relay
     coproc RELAY { exec socat - "UNIX-CONNECT:$run/agent"; }
     from=${RELAY[0]} to=${RELAY[1]} relay=$RELAY_PID
@@ -24,16 +24,16 @@ agent() {
 
 # `agent_answers ADDRESS` checks the commands that change nothing. The machine has ADDRESS/24.
 agent_answers() {
-    agent ping '.return == {}' || return
-    agent exec '.error.class == "CommandNotFound"' || return
-    agent network-get-interfaces '.return[] | select(.name == "eth0" and (."hardware-address" | startswith("52:54:00")))
+    ask_guest_agent ping '.return == {}' || return
+    ask_guest_agent exec '.error.class == "CommandNotFound"' || return
+    ask_guest_agent network-get-interfaces '.return[] | select(.name == "eth0" and (."hardware-address" | startswith("52:54:00")))
             | ."ip-addresses" | any(."ip-address" == "'"$1"'" and .prefix == 24)'
 }
 
 # Freezes /var, and starts a write to it, which must wait.
 freeze() {
-    agent fsfreeze-freeze '.return == 1' || return
-    agent fsfreeze-status '.return == "frozen"' || return
+    ask_guest_agent fsfreeze-freeze '.return == 1' || return
+    ask_guest_agent fsfreeze-status '.return == "frozen"' || return
     inside sh -c 'rm -f /run/written; (touch /var/written /run/written) >/dev/null 2>&1 </dev/null &' || return
     inside test ! -e /run/written || because "/var is not frozen"
 }
@@ -42,6 +42,6 @@ is_thawed() { within 120 inside test -e /run/written || because "/var stays froz
 
 agent_freezes() {
     freeze || return
-    agent fsfreeze-thaw '.return == 1' || return
+    ask_guest_agent fsfreeze-thaw '.return == 1' || return
     is_thawed
 }

@@ -106,7 +106,7 @@ proxmox() {
 guest_agent() {
     # A new client's request may reach the agent before the notice that the client has connected, so this repeats it.
     for _ in {1..100}; do
-        agent ping '.return == {}' || return
+        ask_guest_agent ping '.return == {}' || return
     done
     agent_answers 10.0.2.20 || return
     agent_freezes
@@ -120,7 +120,7 @@ forgotten_freeze() {
         inside initctl restart screen --wait &&
         inside test ! -e /run/written || because "PID 1 waits for the thaw" || return
     is_thawed || return
-    agent fsfreeze-thaw '.error.desc | contains("has ended")' || return
+    ask_guest_agent fsfreeze-thaw '.error.desc | contains("has ended")' || return
     prints_exactly "$before" pidof logd || return
     within "$generous" inside grep -q 'during the freeze' /var/log/cluster-os/kernel-events.log || return
     inside node-agent status --check
@@ -131,12 +131,12 @@ killed_agent() {
     freeze || return
     inside kill -KILL "${pid#*=}" || return
     is_thawed || return
-    agent ping '.return == {}'
+    ask_guest_agent ping '.return == {}'
 }
 agent_shutdown() {
     inside node-agent info | grep '^node id' >"$run/before" || return
     freeze || return
-    agent shutdown || return
+    ask_guest_agent shutdown || return
     within "$generous" shows 'Power down' &&
         shows 'gossip is down' ||
         because "it does not shut down in order" || return
@@ -155,14 +155,14 @@ changed_volume() {
 }
 
 # Writes a node.yaml as the user data, with the cluster key and the SSH key $login.
-own_file() {
+write_user_data() {
     printf '%s\nlogin: {ssh_authorized_keys: [%s]}\n' "$cluster" "$(<"$run/$login.public")" >"$run/files/user-data"
 }
 
 libvirt() {
     login=first
     fresh || return
-    own_file || return
+    write_user_data || return
     echo 'local-hostname: virt1' >"$run/files/meta-data" || return
     iso CIDATA || return
     boot 10.0.2.15 e1000e -machine q35 -cpu qemu64 -device virtio-blk-pci,drive=disk,bootindex=1 \
@@ -172,7 +172,7 @@ libvirt() {
 virtualbox() {
     login=first
     fresh || return
-    own_file || return
+    write_user_data || return
     printf 'version: 2\nethernets:\n  enp0s3: {addresses: [10.0.2.22/24]}\n' >"$run/files/network-config" || return
     fat || return
     boot 10.0.2.22 e1000 -machine pc -cpu core2duo -device ahci,id=sata -device ide-cd,bus=ide.1 \
@@ -181,7 +181,7 @@ virtualbox() {
 # Boots the same disk as a physical PC, with a stranger's volume in place of its own.
 strange_volume() {
     inside sync || return
-    login=second own_file || return
+    login=second write_user_data || return
     fat || return
     boot 10.0.2.22 rtl8139 -machine q35 -cpu qemu64,-hypervisor \
         -device ide-hd,drive=disk,bus=ide.0,bootindex=1 -device ide-hd,drive=volume,bus=ide.1 || return

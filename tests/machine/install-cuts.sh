@@ -36,9 +36,9 @@ prepare() {
 }
 is_on_disk() { shows 'this node was installed on /dev/vdb before'; }
 
-# `cut_power DISKS TEXT SECONDS` boots from the saved DISKS, and cuts the power within SECONDS after the console shows
-# TEXT.
-cut_power() {
+# `survives_a_cut DISKS TEXT SECONDS` boots from the saved DISKS, and cuts the power within SECONDS after the console
+# shows TEXT.
+survives_a_cut() {
     power_off || return
     rm -rf "$run/disks" || return
     cp -a --sparse=always "$run/$1" "$run/disks" || return
@@ -68,9 +68,9 @@ alone() {
 check disks prepare
 for ((round = 1; round <= ${1:-20} && failed == 0; round++)); do
     if ((round % 2)); then
-        check "preparing-$round" cut_power empty 'screen is up' 4
+        check "preparing-$round" survives_a_cut empty 'screen is up' 4
     else
-        check "moving-$round" cut_power prepared 'moving this node to' 2
+        check "moving-$round" survives_a_cut prepared 'moving this node to' 2
     fi
 done
 step disk-without-stick alone

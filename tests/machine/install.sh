@@ -49,20 +49,20 @@ static() {
     inside node-agent info >"$run/before"
 }
 
-# `by_ssh KEY COMMAND...` runs COMMAND on the machine over SSH, with the private key KEY.
-by_ssh() {
+# `dbclient_with_key KEY COMMAND...` runs COMMAND on the machine over SSH, with the private key KEY.
+dbclient_with_key() {
     local pid key=$1
     shift
     read -r pid _ <"$run/node0/pid"
     # setsid detaches dbclient from the terminal, on which it would ask for a password.
     setsid nsenter -t "$pid" -n dbclient -y -y -i "$key" root@10.99.0.77 "$@" </dev/null
 }
-has_ssh() { [ "$(by_ssh "$run/key" hostname)" = node1 ]; }
+tells_name_by_ssh() { [ "$(dbclient_with_key "$run/key" hostname)" = node1 ]; }
 login() {
-    within "$generous" has_ssh || because "no SSH with the key: $(inside initctl logs -n 5 ssh)" || return
+    within "$generous" tells_name_by_ssh || because "no SSH with the key: $(inside initctl logs -n 5 ssh)" || return
     [[ $(inside node-agent status) == *'the mesh is closed; open ports: 22, gossip, WireGuard'* ]] ||
         because "the firewall is not loaded: $(inside node-agent status)" || return
-    ! by_ssh "$run/other" hostname || because "another key is accepted" || return
+    ! dbclient_with_key "$run/other" hostname || because "another key is accepted" || return
     types ''
     within "$generous" shows 'node1 login: ' || because "the console has no login" || return
     types root

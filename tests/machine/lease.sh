@@ -63,10 +63,10 @@ stop_router() {
     fi
     server=
 }
-# `unit ETH0 [KEYS [LINKS]]` restarts the unit with these settings for eth0, and more keys and interfaces. A veth
-# interface is no NIC, so it is only used if node.yaml names it.
+# `restart_dhcp ETH0 [KEYS [LINKS]]` restarts the unit with these settings for eth0, and more keys and interfaces. A
+# veth interface is no NIC, so it is only used if node.yaml names it.
 daemon=
-unit() {
+restart_dhcp() {
     if [ -n "$daemon" ]; then
         end_jobs "$daemon"
     fi
@@ -80,9 +80,9 @@ replug() { ip -n router link set lan down && ip -n router link set lan up; }
 has_address() { [[ $(ip -o address show dev eth0) == *" $1 "* ]]; }
 has_route() { [[ $(ip route && ip -6 route) == *"$1 "* ]]; }
 has_mtu() { [ "$(</sys/class/net/eth0/mtu)" = "$1" ]; }
-resolves() { [ "$(paste -s -d ';' $root/etc/resolv.conf)" = "$1" ]; }
+resolv_conf_is() { [ "$(paste -s -d ';' $root/etc/resolv.conf)" = "$1" ]; }
 problems() { jq -r '.problems[] | "\(.severity): \(.text)"' $root/run/appliance/status.json; }
-reports() { [[ $(problems) == *"$1"* ]]; }
+reports_problem() { [[ $(problems) == *"$1"* ]]; }
 reports_nothing() { [ -z "$(problems)" ]; }
 has_time_server() { [ "$(jq -r '.leases.eth0.ntp[0]' $root/run/cluster-os/network.json)" = "$1" ]; }
 no() { ! "$@"; }
@@ -98,10 +98,10 @@ soon() {
 
 first() {
     router 10.99.1 --domain=home.example
-    unit ''
+    restart_dhcp ''
     soon has_address 10.99.1.20/24 || return
     soon has_route 'default via 10.99.1.1 dev eth0' || return
-    soon resolves 'nameserver 10.99.1.1;search home.example'
+    soon resolv_conf_is 'nameserver 10.99.1.1;search home.example'
 }
 # An address and a route that another program has added, as k3s does, must survive all later changes.
 others_stay() { soon has_address 10.99.1.200/24 && soon has_route '10.200.0.0/16 dev eth0'; }
@@ -113,13 +113,13 @@ options() {
         --dhcp-option=121,10.7.0.1/32,0.0.0.0,10.8.0.0/16,10.7.0.1,10.42.0.0/17,10.99.1.1
     replug
 
-    soon resolves 'nameserver 10.99.1.1;search a.example b.example' || return
+    soon resolv_conf_is 'nameserver 10.99.1.1;search a.example b.example' || return
     soon has_mtu 1450 || return
     soon has_time_server 10.99.1.9 || return
     soon has_route '10.7.0.1 dev eth0' || return
     soon has_route '10.8.0.0/16 via 10.7.0.1 dev eth0' || return
     soon has_route 'default via 10.99.1.1' || return
-    soon reports 'warning: the DHCP server on eth0 offers a route to 10.42.0.0/17' || return
+    soon reports_problem 'warning: the DHCP server on eth0 offers a route to 10.42.0.0/17' || return
     soon no has_route 10.42.0.0/17 || return
     others_stay
 }
@@ -135,7 +135,7 @@ microsoft_routes() {
 router_off() {
     stop_router
     replug
-    soon reports 'warning: no DHCP server answers on eth0' || return
+    soon reports_problem 'warning: no DHCP server answers on eth0' || return
     soon grep -q 'no DHCP server answers on eth0' /run/said || return
     has_finding 'no DHCP server answers' cat $root/run/appliance/status.json || return
     soon has_address 10.99.1.20/24
@@ -151,10 +151,10 @@ another_router() {
     others_stay
 }
 to_static() {
-    unit 'address: [10.99.3.7/24, "fd03::7/64"], gateway: [10.99.3.1, "fd03::1"], mtu: 1400, routes: [
+    restart_dhcp 'address: [10.99.3.7/24, "fd03::7/64"], gateway: [10.99.3.1, "fd03::1"], mtu: 1400, routes: [
         {to: 10.5.0.0/16, via: 10.99.3.2}, {to: 10.6.0.0/16}, {to: "fd05::/64", via: "fe80::1"}, {to: "fd06::/64"}]' 'dns: 10.99.3.53'
 
-    soon resolves 'nameserver 10.99.3.53' || return
+    soon resolv_conf_is 'nameserver 10.99.3.53' || return
     soon has_address 10.99.3.7/24 || return
     soon has_address fd03::7/64 || return
     soon no has_address 10.99.2.20/24 || return
@@ -169,15 +169,15 @@ to_static() {
     others_stay
 }
 another_static() {
-    unit 'address: [10.99.3.7/25, "fd03::7/80"]' '' ', eth9: {}'
+    restart_dhcp 'address: [10.99.3.7/25, "fd03::7/80"]' '' ', eth9: {}'
 
-    soon reports 'warning: there is no link eth9' || return
+    soon reports_problem 'warning: there is no link eth9' || return
     soon has_address 10.99.3.7/25 || return
     soon has_address fd03::7/80 || return
     soon no has_address 10.99.3.7/24 || return
     soon no has_address fd03::7/64 || return
     soon has_mtu 1500 || return
-    soon resolves '' || return
+    soon resolv_conf_is '' || return
     for route in default 10.5.0.0/16 10.6.0.0/16 fd05::/64 fd06::/64; do
         soon no has_route $route || return
     done
@@ -187,11 +187,11 @@ another_static() {
     others_stay
 }
 to_dhcp() {
-    unit ''
+    restart_dhcp ''
     soon has_address 10.99.2.20/24 || return
     soon no has_address 10.99.3.7/25 || return
     soon no has_address fd03::7/80 || return
-    soon resolves 'nameserver 10.99.2.1' || return
+    soon resolv_conf_is 'nameserver 10.99.2.1' || return
     others_stay
 }
 # Forwarding is enabled as k3s does it.
@@ -201,7 +201,7 @@ advertisements() {
     router 10.99.2 --enable-ra --ra-param=lan,4 --dhcp-range=fd99::,ra-only \
         '--dhcp-option=option6:dns-server,[fd99::53]' --dhcp-option=option6:domain-search,six.example
 
-    soon resolves 'nameserver 10.99.2.1;nameserver fd99::53;search six.example' || return
+    soon resolv_conf_is 'nameserver 10.99.2.1;nameserver fd99::53;search six.example' || return
     soon has_route 'proto ra' || return
 
     # The lifetime is cut short here, because that of dnsmasq is two minutes or more.
@@ -210,9 +210,9 @@ advertisements() {
     daemon=
     jq --argjson at "$(($(cut -d . -f 1 /proc/uptime) + 3))" '.advertised[].expires = $at' $root/run/cluster-os/network.json >/run/state || return
     cp /run/state $root/run/cluster-os/network.json || return
-    unit ''
+    restart_dhcp ''
 
-    soon resolves '' || return
+    soon resolv_conf_is '' || return
     soon has_address 10.99.2.20/24
 }
 # The router has forgotten its leases, and has many addresses to choose from. The machine has lost /run.
@@ -223,13 +223,13 @@ rebooted() {
     ip -4 address flush dev eth0 || return
     # `last` is the last host number of the router's range.
     last=250 router 10.99.2
-    unit ''
+    restart_dhcp ''
     soon has_address 10.99.2.20/24
 }
 no_address() {
-    unit 'address: none'
+    restart_dhcp 'address: none'
     soon no has_address 10.99.2.20/24 || return
-    unit 'address: 10.99.3.7/24, gateway: 10.98.0.1, routes: [{to: 10.98.0.1}]'
+    restart_dhcp 'address: 10.99.3.7/24, gateway: 10.98.0.1, routes: [{to: 10.98.0.1}]'
     soon has_route 'default via 10.98.0.1' || return
     soon reports_nothing
 }

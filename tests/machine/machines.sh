@@ -103,6 +103,11 @@ unpack_initramfs() {
 }
 # `offer FILE` serves the upgrade file of that build at $url.
 offer() { ln -f "$run/$1.upgrade" "$run/image.upgrade"; }
+# `publish_release FILE` makes that build the release of the channel on the router.
+publish_release() {
+    cp "$run/$1.upgrade" "$run/node0/web/release.upgrade" || return
+    "$repo/images/channel" "$run/node0/web" release.upgrade
+}
 
 # Powers node1 on, without waiting for it to boot.
 power_on() {
@@ -139,6 +144,11 @@ types() { printf '%s\r' "$1" >"$APPLIANCE_RUN/node1/keys"; }
 monitor() { printf '%s\n' "$@" 1<>"$run/monitor.in"; }
 # `status_has TEXT` succeeds if the output of `node-agent status` on node1 contains TEXT.
 status_has() { [[ $(inside node-agent status) == *"$1"* ]]; }
+# `await_status TEXT` waits until the status has TEXT.
+await_status() { within "$generous" status_has "$1" || because "the status lacks \"$1\": $(inside node-agent status)"; }
+is_node1_healthy() { inside node-agent status --check; }
+# `node1_has_route TEXT` succeeds if a route of node1 contains TEXT.
+node1_has_route() { [[ $(inside ip route) == *"$1"* ]]; }
 # `finds TEXT` succeeds if node1 has a finding with TEXT.
 finds() {
     has_finding "$1" inside node-agent status --json ||
@@ -147,6 +157,8 @@ finds() {
 
 # `has_started NUMBER` succeeds if node1 has booted exactly NUMBER times since it was powered on.
 has_started() { [ "$(grep -ac 'screen is up' "$APPLIANCE_RUN/node1/console.log")" = "$1" ]; }
+# Prints the checksums of the id and keys of node1, which every version stores alike.
+identity_sums() { inside sha256sum /var/lib/cluster-os/{identity.json,keyring}; }
 # Checks that node1 still has the identity that was saved in $run/before.
 same_node() {
     # After an error, the file has its message and so differs.

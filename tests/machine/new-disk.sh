@@ -17,7 +17,6 @@ entries="disks:
   /opt/app: {serial: TAKEN}
   /srv: {serial: ABSENT}"
 
-await_status() { within "$generous" status_has "$1" || because "the status lacks \"$1\": $(inside node-agent status)"; }
 # Prints the names, owners, modes, links, times and contents of all files.
 inventory() {
     inside sh -c "find $storage/pvc-* /data /opt/app /srv -type f | sort | while read -r file; do

@@ -16,17 +16,17 @@ editor='EDITOR="cp /tmp/edited"'
 
 # `output_of K COMMAND...` runs COMMAND by SSH at the address 10.99.0.K.
 output_of() { on_pc "$@" 2>&1; }
-# `prints K TEXT COMMAND` succeeds if COMMAND on machine K prints TEXT.
-prints() { [[ $(output_of "$1" "$3" </dev/null) == *"$2"* ]]; }
+# `prints_by_ssh K TEXT COMMAND` succeeds if COMMAND on machine K prints TEXT.
+prints_by_ssh() { [[ $(output_of "$1" "$3" </dev/null) == *"$2"* ]]; }
 
-awaits() {
-    within "$generous" slowly prints "$@" ||
+awaits_by_ssh() {
+    within "$generous" slowly prints_by_ssh "$@" ||
         because "'$3' does not print \"$2\", but: $(output_of "$1" "$3" </dev/null)"
 }
 
 # `will_save K` takes the file that the editor on machine K will save from standard input.
 will_save() { output_of "$1" 'cat >/tmp/edited'; }
-own_file() { output_of "$1" applianced config read node.yaml </dev/null; }
+node_yaml_of() { output_of "$1" applianced config read node.yaml </dev/null; }
 # `edits K [OPTION...]` runs `config edit` on the serial port, since a change may cut SSH off.
 edits() { appliance exec "$1" sh -c "$editor node-agent config edit ${*:2}"; }
 are_two_healthy() { [ "$(inside node-agent nodes | grep -c ' healthy ')" = 2 ]; }
@@ -40,8 +40,8 @@ start() {
     truncate -s 200M "$run/empty" || return
     APPLIANCE_QEMU="-drive if=none,id=data,format=raw,snapshot=on,file=$run/empty -device virtio-blk-pci,drive=data,serial=S4EVNX0R,addr=10" \
         APPLIANCE_CONFIG=$login appliance 2 || return
-    awaits 1 node1 hostname || return
-    awaits 2 node2 hostname
+    awaits_by_ssh 1 node1 hostname || return
+    awaits_by_ssh 2 node2 hostname
 }
 
 # --- one machine -----------------------------------------------------------------------------------------------------
@@ -55,24 +55,24 @@ runs_an_own_unit() {
 }
 
 sends_a_copy() {
-    own_file 1 | sed 's/node_name: node1/node_name: pc1/' >"$home/node.yaml" || return
+    node_yaml_of 1 | sed 's/node_name: node1/node_name: pc1/' >"$home/node.yaml" || return
     read_guide settings 'Change one machine' || return
     type_own 'apply - <node.yaml' in_lan || return
-    awaits 1 pc1 hostname || return
+    awaits_by_ssh 1 pc1 hostname || return
     have_met
 }
 
 finds_the_serial_number() {
     read_guide network-and-disks 'Add a data disk' || return
-    own_file 1 >"$run/former" || return
+    node_yaml_of 1 >"$run/former" || return
     { cat "$run/former" && yaml_of '/data:' | sed s/S4EVNX0R/unknown/; } | will_save 1 || return
     edits 1 || return
-    awaits 1 S4EVNX0R 'node-agent status' || return
+    awaits_by_ssh 1 S4EVNX0R 'node-agent status' || return
 
     { cat "$run/former" && yaml_of '/data:'; } | will_save 1 || return
     has "$(edits 1)" 'these units restart: data-disks' 'stored, and applied' || return
     take 'df -h' || return
-    awaits 1 /dev/vdb "$typed" || return
+    awaits_by_ssh 1 /dev/vdb "$typed" || return
     within "$generous" inside node-agent status --check
 }
 
@@ -81,8 +81,8 @@ edits_the_partition() {
         echo "firewall: {allow: [22, 8080]}" >>/media/node.yaml &&
         umount /media' </dev/null || return
     has "$(inside env EDITOR=true node-agent config edit --timeout 10)" 8080 'on trial' || return
-    awaits 1 'was rolled back' 'node-agent status' || return
-    [[ $(own_file 1) != *8080* ]] || because "the next boot has the edit that was not confirmed" || return
+    awaits_by_ssh 1 'was rolled back' 'node-agent status' || return
+    [[ $(node_yaml_of 1) != *8080* ]] || because "the next boot has the edit that was not confirmed" || return
     has "$(inside applianced config read before-trial.yaml)" 8080
 }
 
@@ -95,12 +95,12 @@ tries_network() {
     inside sh -c "echo $(base64 -w 0 "$run/edited") | base64 -d >/tmp/edited" || return
     has "$(edits 1 --timeout 900)" 'on trial'
 }
-has_route() { [[ $(inside ip route) == *"$1"* ]]; }
-routes() { within "$generous" has_route "$1" || because "there is no route \"$1\": $(inside ip route)"; }
+
+routes() { within "$generous" node1_has_route "$1" || because "there is no route \"$1\": $(inside ip route)"; }
 
 # These changes stay on trial, so each replaces the one before.
 other_networks() {
-    own_file 1 >"$run/former" || return
+    node_yaml_of 1 >"$run/former" || return
     read_guide network-and-disks 'Other networks' || return
     tries_network '/32' || return
     routes 'default via 172.31.1.1' || return
@@ -113,7 +113,7 @@ other_networks() {
 sets_a_static_address() {
     read_guide network-and-disks 'Set a static address' || return
     tries_network 'address:' || return
-    awaits 10 pc1 hostname || return
+    awaits_by_ssh 10 pc1 hostname || return
     take 'config confirm' || return
     typed=${typed/192.168.1./10.99.0.} || return
     attempt in_lan || return
@@ -121,7 +121,7 @@ sets_a_static_address() {
 
     will_save 10 <"$run/former" || return
     edits 1 || return
-    awaits 1 'confirmed, and stored' 'node-agent config confirm' || return
+    awaits_by_ssh 1 'confirmed, and stored' 'node-agent config confirm' || return
     have_met
 }
 
@@ -129,7 +129,7 @@ sets_a_static_address() {
 
 has_no_firewall() {
     ! inside grep -q ^firewall: /etc/cluster-os/node.yaml &&
-        prints 1 'node id' 'node-agent status'
+        prints_by_ssh 1 'node id' 'node-agent status'
 }
 
 # The owner misses the confirmation, and passes the saved edit to `apply --all`.
@@ -140,19 +140,19 @@ changes_all_machines() {
     typed=${typed/node-agent config edit --all/"'$editor' node-agent config edit --all"} shown=''
     attempt in_lan || return
     has "$printed" 'is applied on this machine, on trial' || return
-    awaits 1 'open ports: 22, 80, 443' 'node-agent status' || return
+    awaits_by_ssh 1 'open ports: 22, 80, 443' 'node-agent status' || return
     within "$generous" slowly has_no_firewall || because "the version stays without a confirmation" || return
 
     has "$(in_lan ssh -A root@10.99.0.1 node-agent config apply --all /run/appliance/config/last-edit.yaml 2>&1 </dev/null)" 'on trial' || return
     type_own 'config confirm' in_lan || return
-    awaits 2 'open ports: 22, 80, 443' 'node-agent status'
+    awaits_by_ssh 2 'open ports: 22, 80, 443' 'node-agent status'
 }
 
 signs_settings_at_home() {
     output_of 1 node-agent config export </dev/null | sed 's/443/8443/' >"$home/cluster.yaml" || return
     read_guide reference/settings 'Who can sign' || return
     type_own 'config statement' in_lan || return
-    awaits 2 'open ports: 22, 80, 8443' 'node-agent status'
+    awaits_by_ssh 2 'open ports: 22, 80, 8443' 'node-agent status'
 }
 
 # Runs the reset, and stores its output in $said. It fails only if the machine refuses because a change is on trial.
@@ -163,17 +163,17 @@ resets() {
     local boots
     boots=$(grep -ac 'screen is up' "$run/node2/console.log")
     within "$generous" slowly is_not_on_trial "$@" || because "$said" || return
-    within "$generous" has_booted 2 $((boots + 1)) || because "it does not reboot: $said" || return
+    within "$generous" has_boot_count 2 $((boots + 1)) || because "it does not reboot: $said" || return
     ssh-keygen -R 10.99.0.2 -f "$home/.ssh/known_hosts" || return
-    awaits 2 Linux uname
+    awaits_by_ssh 2 Linux uname
 }
-has_booted() { [ "$(grep -ac 'screen is up' "$run/node$1/console.log")" = "$2" ]; }
+has_boot_count() { [ "$(grep -ac 'screen is up' "$run/node$1/console.log")" = "$2" ]; }
 
 starts_afresh() {
     local command
     resets --rejoin || return
     command=$(grep -o 'node-agent remove [0-9A-Za-z]\+' <<<"$said") || because "it names no command: $said" || return
-    awaits 2 pc1 'node-agent status' || return
+    awaits_by_ssh 2 pc1 'node-agent status' || return
     output_of 1 "$command" </dev/null || return
     have_met
 }
@@ -193,20 +193,20 @@ leaves_the_cluster() {
 
     # The login within `resets` shows that the SSH keys stay.
     resets || return
-    awaits 2 'no auth_key' 'node-agent status' || return
-    has "$(own_file 2)" 8443
+    awaits_by_ssh 2 'no auth_key' 'node-agent status' || return
+    has "$(node_yaml_of 2)" 8443
 }
 
 is_invited_again() {
     read_guide nodes 'Add a node' || return
     take 'node-agent invite' || return
     output_of 1 "$typed" </dev/null >"$run/invitation" || return
-    { own_file 2 | without_sections_of "$run/invitation" && cat "$run/invitation"; } | will_save 2 || return
+    { node_yaml_of 2 | without_sections_of "$run/invitation" && cat "$run/invitation"; } | will_save 2 || return
 
     has "$(edits 2)" 'on trial' || return
-    awaits 2 'confirmed, and stored' 'node-agent config confirm' || return
+    awaits_by_ssh 2 'confirmed, and stored' 'node-agent config confirm' || return
     have_met || return
-    awaits 2 'firewall.allow cluster.yaml' "node-agent config show | tr -s ' '"
+    awaits_by_ssh 2 'firewall.allow cluster.yaml' "node-agent config show | tr -s ' '"
 }
 
 step images images

@@ -70,8 +70,9 @@ gpg --quiet --export archive >"$debian_keyring"
 APPLIANCE_MIRROR=copy:$out APPLIANCE_SECURITY_MIRROR=copy:$out APPLIANCE_OFFLINE=
 commit_date=1790000000
 
-# `publish SUITE VERSION [KEY]` puts that version of the package `tool` into SUITE. Each is older than the commit.
-publish() (
+# `publish_package SUITE VERSION [KEY]` puts that version of the package `tool` into SUITE. Each is older than the
+# commit.
+publish_package() (
     date=$((commit_date - 86400 + $2 * 3600))
     mkdir -p tool/DEBIAN "dists/$1"/{main,non-free-firmware}/binary-amd64
     printf 'Package: tool\nVersion: %s\nArchitecture: amd64\nMaintainer: none\nDescription: none\n' "$2" >tool/DEBIAN/control
@@ -98,14 +99,14 @@ gets() {
     date_version "$commit_date"
 }
 
-for suite in trixie{,-updates,-security}; do publish "$suite" 1; done
+for suite in trixie{,-updates,-security}; do publish_package "$suite" 1; done
 gets 1
 before=$serial
-publish trixie-security 2
+publish_package trixie-security 2
 gets 2
 ((SOURCE_DATE_EPOCH == commit_date && serial > before)) ||
     fail "a newer package makes no newer version: $before, $serial"
-publish trixie-security 3 stranger
+publish_package trixie-security 3 stranger
 ! (read_debian_lists) || fail "the build accepts a list with a stranger's signature"
 rm -r dists/trixie-security
 ! (read_debian_lists) || fail "the build goes on without the security archive"

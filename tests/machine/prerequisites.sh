@@ -18,8 +18,8 @@ clone=$scratch/clone host=$scratch/host key=$scratch/key.pem
 other=arm64
 [ "$(uname -m)" = x86_64 ] || other=amd64
 
-# `program FILE...` writes a script with the lines on standard input to each FILE.
-program() {
+# `write_bash_script FILE...` writes a script with the lines on standard input to each FILE.
+write_bash_script() {
     { echo '#!/bin/bash' && cat; } | tee "$@" >/dev/null &&
         chmod +x "$@"
 }
@@ -53,30 +53,30 @@ write_the_stand_ins() {
     mkdir "$scratch"/{bin,rust} || return
     ln -s /usr/bin/* "$scratch/bin/" || return
     rm -f "$scratch"/bin/{cargo*,rust*,micromamba,curl,gh}
-    program "$scratch/bin/gh" </dev/null
+    write_bash_script "$scratch/bin/gh" </dev/null
 
     # The first build ends the script.
-    program "$scratch/rust/cargo" <<'END'
+    write_bash_script "$scratch/rust/cargo" <<'END'
 echo "$CARGO_ENCODED_RUSTFLAGS" >"$HOME/compiled"
 exit 101
 END
-    program "$scratch/rust/rustc" <<'END'
+    write_bash_script "$scratch/rust/rustc" <<'END'
 case $* in
 --version) echo "rustc ${RUST_VERSION:-1.999.0}" ;;
 *link-args*) echo "cc ${LINKS_WITH:-}" ;;
 *) echo "$HOME/targets/${*: -1}" ;;
 esac
 END
-    program "$scratch/rust/rustup" <<'END'
+    write_bash_script "$scratch/rust/rustup" <<'END'
 [ "$1 $2" = 'target add' ] || exit 1
 for name in "${@:3}"; do install -D /dev/null "$HOME/targets/$name/libstd-0.rlib"; done
 END
-    program "$scratch/installer" <<END
+    write_bash_script "$scratch/installer" <<END
 [ "\$1 \$2" = '-y --target' ] || exit 1
 install -D -t "\$HOME/.cargo/bin" "$scratch"/rust/*
 "\$HOME/.cargo/bin/rustup" target add \$(echo "\$3" | tr , ' ')
 END
-    program "$scratch/bin/curl" <<END
+    write_bash_script "$scratch/bin/curl" <<END
 [ "\${*: -1}" = https://sh.rustup.rs ] && cat "$scratch/installer"
 END
 }
@@ -176,7 +176,7 @@ settings_are_checked() {
     stops_before_compiling 'APPLIANCE_CHANNEL' APPLIANCE_KEY="$key" APPLIANCE_CHANNEL=files.example "${publish[@]}" || return
     stops_before_compiling 'no such firmware' APPLIANCE_KEY="$key" APPLIANCE_FIRMWARE=efi "${publish[@]}" || return
 
-    program "$host/bin/unshare" <<<'exit 1'
+    write_bash_script "$host/bin/unshare" <<<'exit 1'
     stops_before_compiling 'no network namespace' APPLIANCE_KEY="$key" "${publish[@]}"
 }
 

@@ -26,22 +26,22 @@ commit() {
         git -C "$sources" -c user.name=Test -c user.email=test@example.org commit --quiet --message "$@"
 }
 
-publish() { "$sources/images/publish" "$channel" >"$run/said" 2>&1; }
-said() { has "$(<"$run/said")" "$@"; }
-state() { find "$channel" -mindepth 1 -printf '%P %s %T@\n' | sort; }
-is_as_before() { state | diff "$run/state" -; }
+run_publish() { "$sources/images/publish" "$channel" >"$run/said" 2>&1; }
+publish_has_said() { has "$(<"$run/said")" "$@"; }
+channel_state() { find "$channel" -mindepth 1 -printf '%P %s %T@\n' | sort; }
+is_as_before() { channel_state | diff "$run/state" -; }
 # `publishes NUMBER REASON` checks that the channel lists that release, whole, with a higher version than before.
 # It sets $version and $file to those of the release, and saves the channel's state for `is_as_before`.
 publishes() {
     local before=${version:-0}
-    publish || true
-    said "making release $1: $2"$'\n' "release $1 is in" || return
+    run_publish || true
+    publish_has_said "making release $1: $2"$'\n' "release $1 is in" || return
     (cd "$channel" && sha256sum --quiet --check "r$1-SHA256SUMS") || return
     read -r _ version file < <(grep ^amd64 "$channel/channel.txt")
     [[ $file == "r$1-"* ]] &&
         dpkg --compare-versions "$version" gt "$before" ||
         because "it lists $file, $version, after $before" || return
-    state >"$run/state"
+    channel_state >"$run/state"
 }
 
 prepare() {
@@ -124,8 +124,8 @@ newer_k3s() {
 }
 
 does_nothing() {
-    publish || return
-    said 'nothing has changed since release 2' || return
+    run_publish || return
+    publish_has_said 'nothing has changed since release 2' || return
     is_as_before
 }
 
@@ -138,7 +138,7 @@ no_change() {
     does_nothing || return
     rm "$k3s_web/channels" || return
     does_nothing || return
-    said 'warning: k3s stays'
+    publish_has_said 'warning: k3s stays'
 }
 copies_the_init() {
     local image
@@ -155,14 +155,14 @@ copies_the_init() {
 another_key() {
     stable_is v1.36.4+k3s1 || return
     openssl genpkey -algorithm ed25519 -out "$run/other.pem" || return
-    ! APPLIANCE_KEY=$run/other.pem publish || return
-    said 'APPLIANCE_KEY is another key' || return
+    ! APPLIANCE_KEY=$run/other.pem run_publish || return
+    publish_has_said 'APPLIANCE_KEY is another key' || return
     is_as_before
 }
 
 does_not_boot() {
-    ! APPLIANCE_MEMORY=64 APPLIANCE_WAIT=20 publish || return
-    said 'does not boot into a working node' || return
+    ! APPLIANCE_MEMORY=64 APPLIANCE_WAIT=20 run_publish || return
+    publish_has_said 'does not boot into a working node' || return
     is_as_before
 }
 
@@ -193,9 +193,9 @@ newer_sources() {
 # Debian's lists are those of the last release, so the version does not rise as it would after a real fix.
 newer_debian() {
     sed -i -E 's/^(libc6\t)[^\t]*/\12.41-1/' "$channel"/r4-*.packages || return
-    state >"$run/state" || return
-    ! publish || return
-    said 'making release 5: Debian has newer packages' 'machines would refuse it' || return
+    channel_state >"$run/state" || return
+    ! run_publish || return
+    publish_has_said 'making release 5: Debian has newer packages' 'machines would refuse it' || return
     is_as_before
 }
 keeps_four() {
@@ -231,15 +231,15 @@ changes_the_key() {
     APPLIANCE_NEXT_KEY=$new publishes $((++number)) 'the keys have changed' || return
     image_trusts "$number" "$old" "$new" || return
     # A weekly job goes on with both keys until every machine has them.
-    APPLIANCE_NEXT_KEY=$new publish || return
-    said 'nothing has changed' || return
+    APPLIANCE_NEXT_KEY=$new run_publish || return
+    publish_has_said 'nothing has changed' || return
     is_as_before || return
 
     commit New --allow-empty || return
     APPLIANCE_KEY=$new publishes $((++number)) 'the keys have changed' || return
     image_trusts "$number" "$new" || return
-    ! publish || return
-    said 'APPLIANCE_KEY is another key' || return
+    ! run_publish || return
+    publish_has_said 'APPLIANCE_KEY is another key' || return
     is_as_before
 }
 

@@ -15,49 +15,46 @@ release=${1:?name a release, such as 0.4.0}
 old=$(version_of 0 "$release") new=$(version_of 1) barred=$(version_of 2)
 export APPLIANCE_FIRMWARE=${APPLIANCE_FIRMWARE:-bios}
 
-# `by_ssh KEY K COMMAND...` runs COMMAND on machine K. A changed host key fails the login.
-by_ssh() {
+# `ssh_pinning_host KEY K COMMAND...` runs COMMAND on machine K. A changed host key fails the login.
+ssh_pinning_host() {
     (as_router timeout 300 ssh -F none -i "$run/$1" -o IdentitiesOnly=yes -o IdentityAgent=none -o BatchMode=yes \
         -o "UserKnownHostsFile=$run/known_hosts" -o StrictHostKeyChecking=accept-new -o LogLevel=error \
         -o ConnectTimeout=60 -o ServerAliveInterval=20 "root@10.99.0.$2" "${@:3}" 2>&1)
 }
-by_new_key() { by_ssh b "$@" </dev/null; }
-# `prints K TEXT COMMAND...` succeeds if COMMAND on machine K prints TEXT. Otherwise it pauses before it fails, because
-# each command is expensive on an emulated machine.
-prints() {
+by_new_key() { ssh_pinning_host b "$@" </dev/null; }
+# `prints_by_new_key K TEXT COMMAND...` succeeds if COMMAND on machine K prints TEXT. Otherwise it pauses before it
+# fails, because each command is expensive on an emulated machine.
+prints_by_new_key() {
     if [[ $(by_new_key "$1" "${@:3}") != *"$2"* ]]; then
         sleep 5
         return 1
     fi
 }
 # The wait ends before the next survey of an idle cluster, and before a turn times out.
-awaits() { within 1200 prints "$@" || because "node$1 does not say \"$2\": $(by_new_key "$1" "${@:3}")"; }
-runs() { awaits "$1" "system     $2"$'\n' node-agent status; }
+awaits_by_new_key() {
+    within 1200 prints_by_new_key "$@" || because "node$1 does not say \"$2\": $(by_new_key "$1" "${@:3}")"
+}
+machine_runs() { awaits_by_new_key "$1" "system     $2"$'\n' node-agent status; }
 ledger=/var/lib/cluster-os/upgrade-ledger.json
 
-# `share KEY K SERIAL [SETTING]` applies a cluster.yaml on machine K, and waits until the other machine has it. KEY
-# signs the file, which lets KEY and the key b log in.
-share() {
+# `share_cluster_yaml KEY K SERIAL [SETTING]` applies a cluster.yaml on machine K, and waits until the other machine has
+# it. KEY signs the file, which lets KEY and the key b log in.
+share_cluster_yaml() {
     local said other_machine=$((3 - $2))
     cat >"$run/cluster.yaml" <<END
 login: {ssh_authorized_keys: [$(sort -u "$run"/{"$1",b}.pub | paste -sd ,)]}
 firewall: {allow: [22, 8443]}
 upgrade: {channel: 'http://10.99.0.254/', window: '* * * * *', wait: 0s${4:+, $4}}
 END
-    by_ssh "$1" "$2" node-agent config statement - <"$run/cluster.yaml" |
+    ssh_pinning_host "$1" "$2" node-agent config statement - <"$run/cluster.yaml" |
         ssh-keygen -q -Y sign -n clusteros-config -f "$run/$1" >"$run/signature" || return
-    said=$(cat "$run"/{cluster.yaml,signature} | by_ssh "$1" "$2" node-agent config apply --all - --timeout 900) ||
+    said=$(cat "$run"/{cluster.yaml,signature} | ssh_pinning_host "$1" "$2" node-agent config apply --all - --timeout 900) ||
         because "$said" || return
     if [[ $said == *'on trial'* ]]; then
-        awaits "$2" confirmed, node-agent config confirm || return
+        awaits_by_new_key "$2" confirmed, node-agent config confirm || return
     fi
     # Up to 0.4.0, the log says "in force".
-    awaits "$other_machine" cluster.yaml "initctl logs node-agent | grep -E 'cluster.yaml $3-.* is (applied|in force)'"
-}
-
-publish() {
-    cp "$run/$1.upgrade" "$run/node0/web/release.upgrade" &&
-        "$repo/images/channel" "$run/node0/web" release.upgrade
+    awaits_by_new_key "$other_machine" cluster.yaml "initctl logs node-agent | grep -E 'cluster.yaml $3-.* is (applied|in force)'"
 }
 
 # `probe K PORT` prints what the router sees of that port, on which nothing listens. The firewall drops without an answer.
@@ -72,7 +69,7 @@ probe() {
 }
 has_its_firewall() { has "$(probe "$1" 8443 && probe "$1" 8444)" '8443 is open' '8444 is closed'; }
 # Prints what a machine must keep. With the key soak, 0.2.0 wrongly warns of an edit at each login.
-state() {
+kept_state() {
     by_new_key "$1" "sha256sum /var/lib/cluster-os/identity.json &&
         node-agent status | grep -o '^upgrade *http://10.99.0.254/' && grep -o $barred $ledger" |
         grep -v 'a reboot forgets the edit of /etc/cluster-os/node.yaml'
@@ -91,43 +88,43 @@ cluster() {
 network: {ntp: [10.99.0.254]}" appliance 2 || return
     set_server_ahead 0
     serve_time >"$run/time.log" 2>&1 &
-    within "$generous" by_ssh a 1 true </dev/null || return
-    share a 1 1 || return
-    share b 1 2
+    within "$generous" ssh_pinning_host a 1 true </dev/null || return
+    share_cluster_yaml a 1 1 || return
+    share_cluster_yaml b 1 2
 }
 # The owner installs an image, and takes it back before its first boot.
 bars() {
     by_new_key 1 "node-agent upgrade $url && node-agent rollback" || return
-    awaits 2 "$barred" cat $ledger || return
-    state 1 >"$run/state1" || return
-    state 2 >"$run/state2" || return
+    awaits_by_new_key 2 "$barred" cat $ledger || return
+    kept_state 1 >"$run/state1" || return
+    kept_state 2 >"$run/state2" || return
     has_its_firewall 1 || return
     has_its_firewall 2
 }
 first_machine() {
-    publish new || return
-    awaits 1 "the channel has $new" \
+    publish_release new || return
+    awaits_by_new_key 1 "the channel has $new" \
         'setsid node-agent upgrade --channel >>/run/said 2>&1 & sleep 20; cat /run/said; initctl logs node-agent' || return
-    runs 2 "$new"
+    machine_runs 2 "$new"
 }
 # Without the soak, node1 would follow within seconds.
 is_held() {
-    awaits 2 'this image soaks' "node-agent status | grep -Ev 'for (29|30) more min'" || return
+    awaits_by_new_key 2 'this image soaks' "node-agent status | grep -Ev 'for (29|30) more min'" || return
     has "$(by_new_key 1 node-agent status)" "system     $old"$'\n' || return
     has "$(by_new_key 1 cat $ledger)" '"node":"node2"' '"is_settled":false'
 }
 # This waits for the end of node1's short soak, which could fail when the next step reboots its only peer.
 second_machine() {
-    share b 2 3 'soak: 1m' || return
-    runs 1 "$new" || return
-    awaits 1 'no soak' "node-agent status | grep 'this image soaks' || echo no soak"
+    share_cluster_yaml b 2 3 'soak: 1m' || return
+    machine_runs 1 "$new" || return
+    awaits_by_new_key 1 'no soak' "node-agent status | grep 'this image soaks' || echo no soak"
 }
-rolls_back() { has "$(by_new_key 2 node-agent rollback)" "reboots into $old" && runs 2 "$old"; }
+rolls_back() { has "$(by_new_key 2 node-agent rollback)" "reboots into $old" && machine_runs 2 "$old"; }
 nothing_is_lost() {
     local k
     for k in 1 2; do
-        diff "$run/state$k" <(state "$k") || return
-        has "$(by_ssh a "$k" true </dev/null)" 'Permission denied' || return
+        diff "$run/state$k" <(kept_state "$k") || return
+        has "$(ssh_pinning_host a "$k" true </dev/null)" 'Permission denied' || return
         has_its_firewall "$k" || return
     done
 }
@@ -137,11 +134,11 @@ is_refused() {
     local refusal="${!1} is barred, because a machine has left it"
     [[ $release != 0.[23].0 ]] || refusal='nothing to install'
 
-    publish "$1" || return
-    awaits 1 "${!1} is blocked, because a machine has left it" "$read_channel" || return
-    awaits 2 "$refusal" "$read_channel" || return
-    runs 1 "$new" || return
-    runs 2 "$old"
+    publish_release "$1" || return
+    awaits_by_new_key 1 "${!1} is blocked, because a machine has left it" "$read_channel" || return
+    awaits_by_new_key 2 "$refusal" "$read_channel" || return
+    machine_runs 1 "$new" || return
+    machine_runs 2 "$old"
 }
 
 step released-disk build_released "$release"

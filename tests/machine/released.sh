@@ -28,11 +28,9 @@ images() {
     build broken 4 "$panic"
 }
 
-# The node's id and keys, which every version stores alike.
-identity() { inside sha256sum /var/lib/cluster-os/{identity.json,keyring}; }
 # Compares the node's identity with the one that the first call has saved.
 is_same() {
-    identity >"$run/after" || return
+    identity_sums >"$run/after" || return
     inside node-agent info | grep '^node id' >>"$run/after" || return
     [ -e "$run/before" ] || cp "$run/after" "$run/before"
     cmp "$run/before" "$run/after" || because "another node: $(<"$run/after")"
@@ -69,8 +67,8 @@ boots() {
         because "the status lacks \"$3\": $(inside node-agent status)" || return
     is_same
 }
-# `rollback RUNNING FAILED CAUSE` prints the text that the status has after a rollback from FAILED to RUNNING.
-rollback() { echo "$1 again, because $2 did not become good in three tries: $3"; }
+# `rollback_text RUNNING FAILED CAUSE` prints the text that the status has after a rollback from FAILED to RUNNING.
+rollback_text() { echo "$1 again, because $2 did not become good in three tries: $3"; }
 keeps() {
     # The short trial was for the unhealthy image.
     appliance stop || return
@@ -81,8 +79,8 @@ keeps() {
 
 step images images
 step install installs
-step rollback-from-a-panic boots panicking 1 "$(rollback "$old" "$panicking" 'it stopped before')"
-step rollback-from-an-unhealthy-image boots unhealthy 4 "$(rollback "$old" "$unhealthy" 'when it was last seen, the unit identity')"
+step rollback-from-a-panic boots panicking 1 "$(rollback_text "$old" "$panicking" 'it stopped before')"
+step rollback-from-an-unhealthy-image boots unhealthy 4 "$(rollback_text "$old" "$unhealthy" 'when it was last seen, the unit identity')"
 step upgrade keeps
-step rollback-to-the-new-image boots broken 1 "$(rollback "$good" "$broken" 'it stopped before')"
+step rollback-to-the-new-image boots broken 1 "$(rollback_text "$good" "$broken" 'it stopped before')"
 summary

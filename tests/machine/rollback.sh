@@ -15,12 +15,11 @@ set -uo pipefail
 release=${1:-} working='console=ttyS0,115200 nomodeset'
 old=$(version_of 0 "$release") new=$(version_of 1)
 
-identity() { inside sha256sum /var/lib/cluster-os/{identity.json,keyring}; }
-# `runs VERSION` checks that the same node runs this image, and has marked it good.
-runs() {
+# `same_node_runs VERSION` checks that the same node runs this image, and has marked it good.
+same_node_runs() {
     within "$generous" status_has "system     $1"$'\n' ||
         because "it does not keep $1: $(inside node-agent status)" || return
-    [ "$(identity)" = "$before" ] || because "it is another node"
+    [ "$(identity_sums)" = "$before" ] || because "it is another node"
 }
 # `reboots_by COMMAND` waits until the units start again.
 reboots_by() {
@@ -29,8 +28,8 @@ reboots_by() {
     inside sh -c "$1 >/run/said 2>&1 &" || true
     within "$very_generous" has_started $((started + 1)) || because "it does not reboot: $(inside cat /run/said)"
 }
-# `configure [LINE]` replaces the line kernel_arguments of node.yaml.
-configure() {
+# `set_kernel_arguments [LINE]` replaces the line kernel_arguments of node.yaml.
+set_kernel_arguments() {
     inside sh -c "{ grep -v ^kernel_arguments /etc/cluster-os/node.yaml; echo '${1:-}'; } | node-agent config apply -"
 }
 
@@ -40,16 +39,16 @@ upgrades() {
     ssh-keygen -q -t ed25519 -N '' -f "$run/openssh-key" || return
     login="login: {ssh_authorized_keys: [$(<"$run/openssh-key.pub")]}"
     APPLIANCE_CONFIG=$login appliance 1 || return
-    before=$(identity) || return
+    before=$(identity_sums) || return
     inside node-agent upgrade "$url" || return
     reboots_by 'initctl reboot' || return
-    runs "$new"
+    same_node_runs "$new"
 }
 # `tries ARGUMENTS` checks that the machine ends up with the working arguments.
 tries() {
-    configure "kernel_arguments: $1" || return
+    set_kernel_arguments "kernel_arguments: $1" || return
     reboots_by reboot || return
-    runs "$new" || return
+    same_node_runs "$new" || return
     has "$(inside cat /proc/cmdline)" "$working"
 }
 panics() {
@@ -76,7 +75,7 @@ menu() {
         within "$generous" grub_shows "Loading ClusterOS $old" || because "the menu does not boot $old" || return
     power_off || return
     APPLIANCE_CONFIG=$login appliance 1 || return
-    runs "$new"
+    same_node_runs "$new"
 }
 # An image of 0.1.0 does not know the key kernel_arguments, which node.yaml has at this point.
 refuses_later_key() { has "$(inside node-agent rollback)" "$old refuses node.yaml" kernel_arguments; }
@@ -90,16 +89,16 @@ in_units() {
 
 # No image of 0.1.0 has the unit ssd-trim.
 refuses_unit() {
-    configure || return
+    set_kernel_arguments || return
     in_units "printf '[unit.ssd-trim]\\ndescription = \"mine\"\\n' >trim.toml" || return
     has "$(inside node-agent rollback)" "$old would leave out all your units" trim.toml || return
     in_units 'rm trim.toml'
 }
 
 rolls_back() {
-    configure || return
+    set_kernel_arguments || return
     reboots_by 'node-agent rollback' || return
-    runs "$old" || return
+    same_node_runs "$old" || return
     with_key second true </dev/null
 }
 

@@ -74,7 +74,7 @@ guest() {
 address() { guest "$1" 10 'ip -4 -o address show dev wg0' | sed -n 's/.*inet \([0-9.]*\).*/\1/p'; }
 key() { guest "$1" 10 'wg show wg0 public-key'; }
 other() { echo $((3 - $1)); }
-console() { echo "$run/node$1/console.log"; }
+console_log_of() { echo "$run/node$1/console.log"; }
 
 # Checks that two machines that are given only the cluster key form a cluster. They keep running for the later checks.
 cluster() {
@@ -88,26 +88,26 @@ cluster() {
     grep -q 'run stop$' "$checks/said" || because "with machines on it says: $(<"$checks/said")"
 }
 # Prints the pids of this test's QEMU processes.
-machines() { pgrep -f "qemu-system-x86_64 .*$run/initramfs.cpio"; }
+qemu_pids() { pgrep -f "qemu-system-x86_64 .*$run/initramfs.cpio"; }
 # Checks that Ctrl-C stops the machines while images/appliance/run waits for them.
 interrupted() {
     local runner ended=0
     # A shell without job control makes background commands ignore SIGINT.
     env --default-signal=INT "$repo/images/appliance/run" --initramfs 1 &
     runner=$!
-    within "$generous" machines || because "there is no machine to end" || return
+    within "$generous" qemu_pids || because "there is no machine to end" || return
     kill -INT "$runner"
     wait "$runner" || ended=$?
     [ "$ended" = 130 ] || because "it ended with $ended" || return
-    [ -z "$(machines)" ] || because "still on: $(machines)"
+    [ -z "$(qemu_pids)" ] || because "still on: $(qemu_pids)"
 }
 
-answers() { guest "$1" 5 true; }
+has_serial_shell() { guest "$1" 5 true; }
 booted() {
     local k began=$SECONDS
     for k in 1 2; do
-        within "$generous" answers "$k" ||
-            because "machine $k has no shell yet; its console ends: $(tail -n 5 "$(console "$k")")" || return
+        within "$generous" has_serial_shell "$k" ||
+            because "machine $k has no shell yet; its console ends: $(tail -n 5 "$(console_log_of "$k")")" || return
     done
     guest 1 20 'uname -r; cat /proc/uptime'
     [ "$(guest 1 20 'readlink /proc/1/exe')" = /usr/bin/clusteros-init ] ||
@@ -180,7 +180,7 @@ clock_jumps() {
         guest 1 40 'initctl restart gossip --wait=30' ||
             because "at $to gossip is not up again: $(guest 1 10 'initctl status gossip')" || return
         guest 1 10 'killall -9 gossipd'
-        # This wait, and that of `power_off`, is shorter than PID 1's timers.
+        # This wait, and that of `powers_off_by_signal`, is shorter than PID 1's timers.
         within 30 settled 1 || because "at $to: $(guest 1 10 'initctl status' | tail -n +2 | tr '\n' ';')" || return
         guest 1 10 'date; initctl status'
     done
@@ -192,27 +192,28 @@ renewal() {
     guest 1 20 'initctl reexec' || because "PID 1 does not go on: $(guest 1 10 'initctl reexec' | tail -n 1)"
 }
 
-is_off() { [ -e "$run/node$1/exit" ]; }
-# `power_off K SIGNAL` sends SIGNAL to PID 1 of machine K, and checks that the machine powers off cleanly.
-power_off() {
+has_qemu_exited() { [ -e "$run/node$1/exit" ]; }
+# `powers_off_by_signal K SIGNAL` sends SIGNAL to PID 1 of machine K, and checks that the machine powers off cleanly.
+powers_off_by_signal() {
     # This tmpfs stands in for a disk: PID 1 recognises a disk mount only by the name of its source.
     guest "$1" 10 'mkdir -p "/mnt/a disk" && mount -t tmpfs /dev/disk "/mnt/a disk"' ||
         because "no disk can be mounted" || return
     guest "$1" 1 "kill -$2 1" >/dev/null || true
-    within 30 is_off "$1" ||
-        because "machine $1 is still on after 30 s; its console ends: $(tail -n 5 "$(console "$1")")" || return
-    tail -n 5 "$(console "$1")"
+    within 30 has_qemu_exited "$1" ||
+        because "machine $1 is still on after 30 s; its console ends: $(tail -n 5 "$(console_log_of "$1")")" || return
+    tail -n 5 "$(console_log_of "$1")"
     [ "$(cat "$run/node$1/exit")" = 0 ] || because "QEMU ended with $(cat "$run/node$1/exit")" || return
-    ! grep -E 'unable to (make|unmount) ' "$(console "$1")" ||
-        because "a disk stayed: $(grep -E -m 1 'unable to (make|unmount) ' "$(console "$1")")" || return
-    grep -q 'Power down' "$(console "$1")" || because "the kernel did not power down: $(tail -n 1 "$(console "$1")")"
+    ! grep -E 'unable to (make|unmount) ' "$(console_log_of "$1")" ||
+        because "a disk stayed: $(grep -E -m 1 'unable to (make|unmount) ' "$(console_log_of "$1")")" || return
+    grep -q 'Power down' "$(console_log_of "$1")" ||
+        because "the kernel did not power down: $(tail -n 1 "$(console_log_of "$1")")"
 }
 
 no_panic() {
     local k
     for k in 1 2; do
-        if grep -E 'Kernel panic|Oops|BUG:|Attempted to kill init' "$(console "$k")"; then
-            because "machine $k: $(grep -E -m 1 'Kernel panic|Oops|BUG:|Attempted' "$(console "$k")")"
+        if grep -E 'Kernel panic|Oops|BUG:|Attempted to kill init' "$(console_log_of "$k")"; then
+            because "machine $k: $(grep -E -m 1 'Kernel panic|Oops|BUG:|Attempted' "$(console_log_of "$k")")"
             return
         fi
     done
@@ -235,8 +236,8 @@ if [ "$failed" = 0 ]; then
     check tunnel tunnel
     check clock-jumps clock_jumps
     check renewal renewal
-    check power-off-rtmin4 power_off 1 38
-    check power-off-pwr power_off 2 PWR
+    check power-off-rtmin4 powers_off_by_signal 1 38
+    check power-off-pwr powers_off_by_signal 2 PWR
 fi
 check no-panic no_panic
 check interrupted interrupted

@@ -31,8 +31,8 @@ boots() {
 
 reboots() { inside sh -c 'initctl reboot &'; }
 
-# `runs DAY` waits until the machine has marked that image good.
-runs() {
+# `runs_image_of_day DAY` waits until the machine has marked that image good.
+runs_image_of_day() {
     within "$generous" slowly status_has "system     $(version_of "$1")"$'\n' ||
         because "it does not keep $(version_of "$1"): $(inside sh -c 'node-agent status; initctl logs -n 9 upgrade')" || return
     within "$generous" slowly has_ssh
@@ -48,8 +48,8 @@ says_of() {
 trusts() { says_of "$1" 'the same as'; }
 distrusts() { says_of "$1" 'signature is not of'; }
 
-# `publish FILE` makes that build the release of the channel.
-publish() { cp "$run/$1.upgrade" "$web/" && "$repo/images/channel" "$web" "$1.upgrade"; }
+# `publish_by_name FILE` makes that build the release of the channel.
+publish_by_name() { cp "$run/$1.upgrade" "$web/" && "$repo/images/channel" "$web" "$1.upgrade"; }
 
 # `installs_from_the_channel DAY` types the guide's command, whose connection ends with the reboot.
 installs_from_the_channel() {
@@ -57,7 +57,7 @@ installs_from_the_channel() {
     take 'upgrade --channel --now' || return
     in_lan ssh root@10.99.0.1 "$typed" </dev/null || true
     boots || return
-    runs "$1"
+    runs_image_of_day "$1"
 }
 
 first_key() {
@@ -82,30 +82,30 @@ upgrade: {channel: 'http://10.99.0.254/'}" appliance 1 || return
 
 takes_both_keys() {
     distrusts "$run/new.upgrade" || return
-    publish both || return
+    publish_by_name both || return
     installs_from_the_channel 1
 }
 
 drops_the_old_key() {
-    publish new || return
+    publish_by_name new || return
     installs_from_the_channel 2 || return
     distrusts "$run/both.upgrade"
 }
 
 give_the_key() { read_guide channel 'Make a channel' && type_own upgrade.pub in_lan; }
-# `on_partition SCRIPT` runs SCRIPT in the partition config.
-on_partition() {
+# `in_config_partition SCRIPT` runs SCRIPT in the partition config.
+in_config_partition() {
     inside sh -c "mount -t vfat /dev/config /media &&
         trap 'umount /media' EXIT &&
         (cd /media && $1)"
 }
 
 a_failed_write_is_reported() {
-    on_partition '! cat /dev/zero >full' || return
+    in_config_partition '! cat /dev/zero >full' || return
     ! give_the_key || because "it succeeds although the partition is full" || return
     has "$printed" 'No space left' || return
     ! inside grep /media /proc/mounts || because "the partition stays mounted" || return
-    on_partition 'rm full'
+    in_config_partition 'rm full'
 }
 
 # The owner makes a key anew. An editor has left the file on the partition without its last line end.
@@ -118,14 +118,14 @@ replaces_a_lost_key() {
     type_own 'pkeyutl -sign' at_home || return
     distrusts "$home/own.upgrade" || return
 
-    on_partition 'printf "# my keys" >upgrade.pub' || return
+    in_config_partition 'printf "# my keys" >upgrade.pub' || return
     give_the_key || return
     trusts "$home/own.upgrade"
 }
 
 revokes_the_built_in_key() {
     trusts "$run/new.upgrade" || return
-    on_partition 'echo only >>upgrade.pub' || return
+    in_config_partition 'echo only >>upgrade.pub' || return
     distrusts "$run/new.upgrade" || return
     trusts "$home/own.upgrade"
 }
@@ -148,7 +148,7 @@ upgrades_by_the_guide() {
     take_own 'ssh -A' || return
     has "$(in_lan bash -ec "${typed/VERSION/*}" 2>&1 </dev/null)" "$(version_of 3) is installed" || return
     boots || return
-    runs 3 || return
+    runs_image_of_day 3 || return
     type_own 'rm /var/new.upgrade' in_lan || return
     has "$printed" "$(version_of 3)"
 }
@@ -163,11 +163,11 @@ signs_at_home() {
 
 # --- going back, and repairs ------------------------------------------------------------------------------------------
 
-# `grub_shows TEXT` searches the console behind the offset $seen. SeaBIOS moves the cursor in the middle of words.
-grub_shows() { [[ $(tail -c "+$seen" "$run/node1/console.log" | sed 's/\x1b\[[0-9;]*H//g') == *"$1"* ]]; }
+# `grub_shows_anew TEXT` searches the console behind the offset $seen. SeaBIOS moves the cursor in the middle of words.
+grub_shows_anew() { [[ $(tail -c "+$seen" "$run/node1/console.log" | sed 's/\x1b\[[0-9;]*H//g') == *"$1"* ]]; }
 # `presses_esc_at TEXT` waits for that text of the boot loader.
 presses_esc_at() {
-    within "$generous" grub_shows "$1" || because "the boot loader does not show: $1" || return
+    within "$generous" grub_shows_anew "$1" || because "the boot loader does not show: $1" || return
     monitor 'sendkey esc'
 }
 
@@ -187,7 +187,7 @@ stays_with_the_chosen_image() {
     has "$printed" "$(version_of 3) is removed" || return
     reboots || return
     boots || return
-    runs 2
+    runs_image_of_day 2
 }
 
 is_held_by() { [[ $(inside initctl logs upgrade) == *"is not good yet: "*"$1"* ]]; }
@@ -197,7 +197,7 @@ accepts_a_failing_image() {
     local baseline
     # shellcheck disable=SC2016 # the backquotes are Markdown
     baseline=$(grep -oP 'although a check fails, delete `\K[^`]+' "$repo/src/docs/reference/upgrade.md") || return
-    on_partition 'printf "%s\n" [unit.vault] "type = \"oneshot\"" "exec = [\"cat\", \"/run/unsealed\"]" >units.d/vault.toml' || return
+    in_config_partition 'printf "%s\n" [unit.vault] "type = \"oneshot\"" "exec = [\"cat\", \"/run/unsealed\"]" >units.d/vault.toml' || return
     inside sh -c 'touch /run/unsealed &&
         initctl reload &&
         initctl start vault --wait' || return
@@ -212,8 +212,8 @@ accepts_a_failing_image() {
         because "the trial ignores the unit: $(inside initctl logs upgrade)" || return
 
     inside rm "$baseline" || return
-    runs 3 || return
-    on_partition 'rm units.d/vault.toml'
+    runs_image_of_day 3 || return
+    in_config_partition 'rm units.d/vault.toml'
 }
 
 powers_off() {
@@ -236,7 +236,7 @@ replaces_the_disk() {
     dd if="$run/former-disk" of="$disk" bs=4M conv=notrunc,sparse || return
     start || return
     same_node || return
-    runs 3 || return
+    runs_image_of_day 3 || return
     [ "$(data_blocks)" -gt "$former_blocks" ] || because "the data partition has not grown"
 }
 
@@ -253,7 +253,7 @@ replaces_the_boot_loader() {
     mcopy -i "$esp" "$run"/loader/* "::$directory/" || return
     APPLIANCE_FIRMWARE=secure start || return
     same_node || return
-    runs 3 || return
+    runs_image_of_day 3 || return
     has "$(inside dmesg)" 'locked down from EFI Secure Boot'
 }
 

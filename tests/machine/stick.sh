@@ -105,14 +105,14 @@ installs() {
     gets_to_show 1 '/dev/nvme0n1 (QEMU NVMe Ctrl, 2.1 GB)' 'nobody can log in' 'needs expect or bootstrap' || return
 
     # On a busy host, the screen and this script notice the countdown some seconds late.
-    within "$generous" has_lost_its_table &&
+    within "$generous" is_disk_overwritten &&
         ((SECONDS - began >= 25)) ||
         because "the disk is erased after $((SECONDS - began)) s" || return
     gets_to_show 1 'is erasing a disk' 'take the stick out' || return
     ! has_shown 1 'the firmware refuses' || return
     press_the_button 1
 }
-has_lost_its_table() { ! cmp --silent --bytes=1M "$run/disk" "$run/disk.before"; }
+is_disk_overwritten() { ! cmp --silent --bytes=1M "$run/disk" "$run/disk.before"; }
 has_used_up_erase() { stick_has if-empty 'roles: {k3s: true}'; }
 
 # The owner copies a corrected file over that of the stick. The firmware now prefers the disk.

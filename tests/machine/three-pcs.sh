@@ -35,7 +35,7 @@ has_few_steps() {
     ((steps >= 13 && steps <= 25)) || because "the guide has $steps steps"
 }
 
-at_home() { (cd "$home" && "$@"); }
+in_home_directory() { (cd "$home" && "$@"); }
 
 gets_the_image() {
     mkdir -p "$home/.ssh" "$run/bin" || return
@@ -52,7 +52,7 @@ writes_the_sticks() {
     command=${typed/VERSION/*} || return
     for k in 1 2 3; do
         typed=${command/sudo dd of=\/dev\/sdX/dd of=$run/stick$k} || return
-        attempt at_home || return
+        attempt in_home_directory || return
         truncate -s 1000MB "$run/stick$k" || return
     done
     nothing_remains
@@ -60,13 +60,13 @@ writes_the_sticks() {
 
 makes_the_keys() {
     read_guide three-pcs 'Make the keys' || return
-    follow 'openssl rand' at_home || return
+    follow 'openssl rand' in_home_directory || return
     key=$printed || return
 
     # ssh takes the home from the password file.
     take ssh-keygen || return
     typed=${typed/-t ed25519/-t ed25519 -q -N \'\' -f .ssh/id_ed25519} || return
-    attempt at_home env HOME="$home" || return
+    attempt in_home_directory env HOME="$home" || return
     ssh_key=$printed
 
     printf '#!/bin/sh\nexec %s -F /dev/null -i %s -o UserKnownHostsFile=%s -o StrictHostKeyChecking=accept-new -o BatchMode=yes "$@"\n' \

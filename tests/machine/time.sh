@@ -38,8 +38,8 @@ gets_ahead() {
         return
     because "the time is not $(date -ud "$1 seconds"): $(inside sh -c 'date; hwclock; chronyc -n sources; initctl logs -n 9 time')"
 }
-# `network SECTION` replaces that section, which is the last in the node.yaml of node1.
-network() {
+# `apply_network SECTION` replaces that section, which is the last in the node.yaml of node1.
+apply_network() {
     # shellcheck disable=SC2016 # the guest's shell expands it
     inside sh -c '{ sed "/^network:/,\$d" /etc/cluster-os/node.yaml; echo "network: $0"; } |
         node-agent config apply - --timeout 3600' "$1"

@@ -47,7 +47,7 @@ cpu_ticks() {
 # `device_answers NAMESPACE NAME` succeeds if the WireGuard device NAME answers `wg show`.
 device_answers() { ip netns exec "$1" wg show "$2" >/dev/null 2>&1; }
 # Succeeds if the iperf3 server is listening.
-listens() { [ -n "$(ip netns exec "${ends[1]}" ss -Hltn 'sport = :5201')" ]; }
+iperf_listens() { [ -n "$(ip netns exec "${ends[1]}" ss -Hltn 'sport = :5201')" ]; }
 
 # `start_device PROGRAM INDEX NAME` starts PROGRAM in namespace INDEX (0 or 1), and waits for its device NAME.
 start_device() {
@@ -80,7 +80,7 @@ run() {
 
     ip netns exec "${ends[1]}" iperf3 -s -1 >/dev/null &
     local server=$!
-    within "$generous" listens
+    within "$generous" iperf_listens
 
     before=$(cpu_ticks)
     result=$(ip netns exec "${ends[0]}" iperf3 -J -c 203.0.113.2 -t "$seconds")
