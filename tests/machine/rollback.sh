@@ -2,7 +2,7 @@
 # Upgrades a machine, and gives it kernel arguments that work, and others that panic. `node-agent rollback` then returns
 # it to its first image. Its identity, /root and a key from ssh-copy-id must stay.
 #
-#   tests/machine/rollback.sh [RELEASE]     the first image is that of RELEASE, or of this checkout
+#   tests/machine/rollback.sh RELEASE     the first image is that of RELEASE
 #
 # LAB_BIN and RELEASED_BIN are as for released.sh. A disk of 0.1.0b needs the default firmware.
 # Prints `ok NAME`, `not ok NAME: why` or `skipped NAME: why` for each check, and the totals as the last line.
@@ -12,7 +12,7 @@ set -uo pipefail
 . "$(dirname "${BASH_SOURCE[0]}")/machines.sh"
 # shellcheck source=tests/machine/shell.sh
 . "$repo/tests/machine/shell.sh"
-release=${1:-} working='console=ttyS0,115200 nomodeset'
+release=${1:?name a release, such as 0.4.0} working='console=ttyS0,115200 nomodeset'
 old=$(version_of 0 "$release") new=$(version_of 1)
 
 # `same_node_runs VERSION` checks that the same node runs this image, and has marked it good.
@@ -33,7 +33,6 @@ set_kernel_arguments() {
     inside sh -c "{ grep -v ^kernel_arguments /etc/cluster-os/node.yaml; echo '${1:-}'; } | node-agent config apply -"
 }
 
-first_disk() { if [ -n "$release" ]; then build_released "$release"; else first; fi; }
 upgrades() {
     offer new || return
     ssh-keygen -q -t ed25519 -N '' -f "$run/openssh-key" || return
@@ -102,7 +101,7 @@ rolls_back() {
     with_key second true </dev/null
 }
 
-step first-disk first_disk
+step first-disk build_released "$release"
 step next-image build new 1
 step upgrade upgrades
 [ "$release" = 0.1.0b ] || step boot-menu menu
