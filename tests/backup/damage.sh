@@ -293,21 +293,21 @@ refused_attribute() {
 
 attributes_of_a_disk() {
     local media=$root/mnt/media
-    new_disk "$media" || return
+    mount_disk "$media" || return
     put "$media" film || return
     set_xattr "$media" trusted.mark || return
     configure '  disks: [/mnt/media]' || return
     succeeds || return
 
     umount "$media" || return
-    new_disk "$media" || return
+    mount_disk "$media" || return
     agent restore --volume /mnt/media || return
     says trusted.mark xattrs "$media"
 }
 
 full_node() {
     computer small 20m || return
-    new_disk "$root/run" || return
+    mount_disk "$root/run" || return
     configure || return
     add_photos 20k old || return
     succeeds || return

@@ -107,13 +107,13 @@ sparse_file() {
 }
 
 data_disk() {
-    new_disk "$media" || return
+    mount_disk "$media" || return
     put "$media/album" photo || return
     described "$media/album" >before || return
     configure '  disks: [/mnt/media]' || return
     succeeds || return
     umount "$media" || return
-    new_disk "$media" || return
+    mount_disk "$media" || return
     agent restore --volume /mnt/media || return
     described "$media/album" | diff before - || return
 
@@ -126,7 +126,7 @@ data_disk() {
     ! plain ls latest --path "$media" | grep set-aside || return
 
     computer new || return
-    new_disk "$media" || return
+    mount_disk "$media" || return
     replace_node || return
     agent restore n1 || return
     starts || return
@@ -150,7 +150,7 @@ kept_directories() {
 
 mount_in_a_volume() {
     put "$photos" saved || return
-    new_disk "$photos/archive" || return
+    mount_disk "$photos/archive" || return
     put "$photos/archive" unsaved || return
     configure || return
     agent backup now || return
@@ -165,7 +165,7 @@ mount_in_a_volume() {
 }
 
 disk_in_use() {
-    new_disk "$media" || return
+    mount_disk "$media" || return
     put "$media/films" film || return
     configure '  disks: [/mnt/media]' || return
     succeeds || return

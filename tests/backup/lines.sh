@@ -436,7 +436,7 @@ read_only_disk() {
     configure || return
     night first || return
     put "$photos" last || return
-    new_disk "$root/run" || return
+    mount_disk "$root/run" || return
     mount -o remount,ro,bind "$root" || return
     says 'saved default/photos' agent backup now || return
     restored new || return

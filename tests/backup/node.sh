@@ -111,7 +111,7 @@ restored() {
     starts
 }
 
-new_disk() { mkdir -p "$1" && mount -t tmpfs -o "size=${2:-1g}" none "$1"; }
+mount_disk() { mkdir -p "$1" && mount -t tmpfs -o "size=${2:-1g}" none "$1"; }
 
 # Puts a wrapper around restic, which three files control or record:
 # - `starts` gets a line with the command of each start.

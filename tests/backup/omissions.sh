@@ -11,12 +11,12 @@ is_saved() { plain find --no-lock --json "$1" | grep -q '"path"' || because "no 
 # Only a machine has /var/kept.
 disk_on_data() {
     mkdir -p "$root/var/kept/data" || return
-    new_disk "$root/data" || return
+    mount_disk "$root/data" || return
     touch "$root/data/wedding.jpg" || return
-    new_disk "$root/srv" || return
+    mount_disk "$root/srv" || return
     touch "$root/srv/mounted-by-hand" || return
-    new_disk "$root/mnt/media" || return
-    new_disk "$root/opt/share" || return
+    mount_disk "$root/mnt/media" || return
+    mount_disk "$root/opt/share" || return
     configure 'disks: {/data: {label: data}, /mnt/media: {label: media}}' || return
 
     agent backup now || return
@@ -27,7 +27,7 @@ disk_on_data() {
 
 mount_in_a_volume() {
     put "$photos" photo || return
-    new_disk "$photos/archive" || return
+    mount_disk "$photos/archive" || return
     put "$photos/archive" old || return
     configure || return
     agent backup now || return
@@ -40,7 +40,7 @@ volume_elsewhere() {
     put "$other" rows || return
     mkdir -p "$pod"/kubernetes.io~local-volume/pvc-{1,2} || return
     mount --bind "$photos" "$pod"/*/pvc-1 || return
-    new_disk "$pod/kubernetes.io~projected/token" || return
+    mount_disk "$pod/kubernetes.io~projected/token" || return
     configure || return
     succeeds || return
 
@@ -53,7 +53,7 @@ volume_elsewhere() {
 }
 
 unmounted_volumes() {
-    new_disk "$storage" || return
+    mount_disk "$storage" || return
     put "$photos" photo || return
     put "$storage/pvc-2_default_db" rows || return
     configure || return
@@ -103,7 +103,7 @@ deleted_files() {
 # The upload is several times as large as the free space of the disk, so restic's temporary files must not go there.
 temporary_files() {
     computer small 43m || return
-    new_disk "$root/run" || return
+    mount_disk "$root/run" || return
     mkdir -p "$photos" || return
     head -c 40M /dev/urandom >"$photos/film" || return
     configure || return

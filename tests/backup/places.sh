@@ -72,7 +72,7 @@ directory() {
     new_node || return
     configure || return
     fails_with 'does not exist' || return
-    new_disk disk || return
+    mount_disk disk || return
     restores_a_deletion
 }
 

@@ -121,10 +121,10 @@ modules() {
     done
 }
 
-# `unit COMMANDS` writes a unit that runs COMMANDS, prints `ended: STATUS`, and powers the guest off. The unit first
+# `test_unit COMMANDS` writes a unit that runs COMMANDS, prints `ended: STATUS`, and powers the guest off. The unit first
 # copies our programs to the path that is compiled into the tests. The initramfs cannot provide them there, because that
 # path may be below /tmp, over which PID 1 mounts a tmpfs.
-unit() {
+test_unit() {
     # shellcheck disable=SC2016 # the guest's shell expands it
     printf 'mkdir -p "$1" "$1/../tmp" "$1/../../tmp" && cp /test/bin/* "$1" || exit\n%s\n' "$1" >"$root/test/run"
     printf '%s' "$bin" >"$root/test/path"

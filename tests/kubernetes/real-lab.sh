@@ -12,8 +12,8 @@ downloads=$LAB_STATE/lan/downloads
 
 # --- the releases --------------------------------------------------------------------------------------------------
 
-# `offer K3S` makes a file, a version or `stable` a download for the nodes, and prints its version.
-offer() {
+# `offer_k3s K3S` makes a file, a version or `stable` a download for the nodes, and prints its version.
+offer_k3s() {
     local file version
     file=$("$repo/images/k3s-releases" binary "$1") || return
     install -D -m 755 "$file" "$downloads/new" || return
@@ -28,7 +28,7 @@ offer_earlier() {
     local patch=${1##*.} step
     patch=${patch%%[!0-9]*}
     for ((step = 1; step <= 3 && step <= patch; step++)); do
-        if offer "${1%.*}.$((patch - step))+k3s1"; then return 0; fi
+        if offer_k3s "${1%.*}.$((patch - step))+k3s1"; then return 0; fi
     done
 }
 

@@ -361,11 +361,11 @@ prepare_host() {
 }
 
 choose_releases() {
-    version=$(offer "$k3s") || exit
+    version=$(offer_k3s "$k3s") || exit
     IFS=. read -r _ minor _ <<<"$version"
     earlier=''
     if [ -n "${EARLIER:-}" ]; then
-        earlier=$(offer "$EARLIER") || exit
+        earlier=$(offer_k3s "$EARLIER") || exit
         # The three versions must be in strictly ascending order.
         printf '%s\n' "v1.$minor" "$earlier" "$version" | sort --check=quiet --version-sort --unique ||
             fail "unable to begin with $earlier: it is no earlier patch release of $version; name another in EARLIER"

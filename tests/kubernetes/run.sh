@@ -58,8 +58,8 @@ export LAB_BIN
 # `web_pids K` prints the pids of the web servers in the pods of node K, and fails if there is none.
 web_pids() { on "$1" ps -o pid,args | sed -n 's,^ *\([0-9]*\) httpd -f -h /tmp$,\1,p' | grep .; }
 
-# `get K ADDRESS` prints the answer of that web server to node K.
-get() { on "$1" timeout 5 wget -q -O - "http://$2/"; }
+# `web_answer K ADDRESS` prints the answer of that web server to node K.
+web_answer() { on "$1" timeout 5 wget -q -O - "http://$2/"; }
 
 # `all_answer K NAME` succeeds if each pod of that Deployment answers node K at its own address.
 all_answer() {
@@ -67,7 +67,7 @@ all_answer() {
     pods=$(pods_of "$2") || return
     [ -n "$pods" ] || return
     while read -r pod _ address; do
-        [ "$(get "$1" "$address" </dev/null)" = "$pod" ] || return
+        [ "$(web_answer "$1" "$address" </dev/null)" = "$pod" ] || return
     done <<<"$pods"
 }
 

@@ -15,6 +15,6 @@ system clusteros-init logd
 # busybox's unshare has neither --cgroup nor --kill-child.
 tools unshare
 names=$(choose "$@")
-unit "NEED=all /test/cgroup --exact ${names//$'\n'/ } --test-threads=2 --nocapture"
+test_unit "NEED=all /test/cgroup --exact ${names//$'\n'/ } --test-threads=2 --nocapture"
 pack "$root" >"$work/initramfs.cpio"
 boot /init -smp 2

@@ -15,6 +15,6 @@ build chaos
 system clusteros-init logd
 # busybox's unshare has no --kill-child, and busybox has no prlimit.
 tools unshare prlimit
-unit "CHAOS=${CHAOS:-60} CHAOS_SEED=${CHAOS_SEED:-$(date +%s)} CHAOS_CLOCK=1 NEED=all /test/chaos --test-threads=1 --nocapture"
+test_unit "CHAOS=${CHAOS:-60} CHAOS_SEED=${CHAOS_SEED:-$(date +%s)} CHAOS_CLOCK=1 NEED=all /test/chaos --test-threads=1 --nocapture"
 pack "$root" >"$work/initramfs.cpio"
 boot /init -smp 2

@@ -58,7 +58,7 @@ ln -s /test/released/clusteros-init "$root/init"
 cp "$repo/tests/data/golden/signals.txt" "$root/test/"
 names=$(choose "$@")
 # Each node of the tests would load the guest's table. The tests look for the golden table where they were built.
-unit "rm /etc/cluster-os/units.toml &&
+test_unit "rm /etc/cluster-os/units.toml &&
     install -D -t ${repo@Q}/tests/data/golden /test/signals.txt &&
     NEED=all RELEASED=/test/released/clusteros-init /test/ns --test-threads=1 --exact ${names//$'\n'/ }"
 pack "$root" >"$work/initramfs.cpio"

@@ -61,7 +61,7 @@ stop_and_start_node() {
 loses_no_request() {
     local address client log=$checks/requests status=0
     address=$(service_address web)
-    eventually "$generous" get "$2" "$address" || because "node$2 does not reach the Service" || return
+    eventually "$generous" web_answer "$2" "$address" || because "node$2 does not reach the Service" || return
     nsenter -t "$(pid1 "$2")" -n "$bed_sources/requests.pl" "$address" >"$log" &
     client=$!
     within "$generous" grep -q . "$log" && stop_and_start_node "$1" || status=1

@@ -108,14 +108,14 @@ metallb_needs_another_port() {
     speaker 7946 || return
     speaker 7947 || return
     eventually "$generous" speaker_is_refused || return
-    eventually "$generous" get 3 "$(mesh_address 2):7947" || return
+    eventually "$generous" web_answer 3 "$(mesh_address 2):7947" || return
     said=$(eventually "$generous" agent_prints 1 status 'port 7946 .*pod default/speaker-7946') || return
     [[ $said != *7947* ]]
 }
 
 port_is_taken_back() {
     on 2 initctl stop --wait gossip || return
-    eventually "$generous" get 2 "$(mesh_address 2):7946" || return
+    eventually "$generous" web_answer 2 "$(mesh_address 2):7946" || return
     on 2 initctl start gossip || return
     eventually "$generous" grep 'killed the container of' "$LAB_STATE/node2/console.log" || return
     mesh_connects_anew || return

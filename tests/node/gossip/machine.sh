@@ -28,6 +28,6 @@ mkdir -p "$root$(dirname "$table")"
 cp "$table" "$root$table"
 modules veth bridge sch_netem virtio_pci virtio_rng
 names=$(choose "$@")
-unit "NEED=all MINUTES=${MINUTES:-1} ${UNDER_TEST:+UNDER_TEST=$UNDER_TEST} /test/gossip --exact ${names//$'\n'/ } --test-threads=1 --nocapture"
+test_unit "NEED=all MINUTES=${MINUTES:-1} ${UNDER_TEST:+UNDER_TEST=$UNDER_TEST} /test/gossip --exact ${names//$'\n'/ } --test-threads=1 --nocapture"
 pack "$root" >"$work/initramfs.cpio"
 GUEST_LIMIT=${GUEST_LIMIT:-$((600 + 180 * ${MINUTES:-1}))} boot /init -cpu max -smp 2

@@ -23,6 +23,6 @@ tools sh unshare setpriv ip mount umount
 # Pods need these kernel modules, mainly for their network.
 modules overlay veth vxlan bridge br_netfilter nf_conntrack virtio_pci virtio_rng
 names=$(choose "$@")
-unit "sysctl -w kernel.dmesg_restrict=1; NEED=all OWN_MACHINE=1 /test/k3s --exact ${names//$'\n'/ } --test-threads=1 --nocapture"
+test_unit "sysctl -w kernel.dmesg_restrict=1; NEED=all OWN_MACHINE=1 /test/k3s --exact ${names//$'\n'/ } --test-threads=1 --nocapture"
 pack "$root" >"$work/initramfs.cpio"
 boot /init -smp 1
