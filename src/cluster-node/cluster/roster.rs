@@ -423,19 +423,14 @@ impl Roster {
 
         let shown: HashMap<&str, Status> = members.iter().map(|member| (member.name.as_str(), member.status)).collect();
         let is_invalid = |name: &str| refused.get(name).is_some_and(has_grace_period) && !valid_names.contains(name);
-        // The status of a peer that gossip no longer shows, or shows with an invalid record; `None` for any other.
-        let status_if_lost = |name: &str| match shown.get(name) {
-            None => Some(Status::Unknown),
-            Some(status) if is_invalid(name) => Some(*status),
-            Some(_) => None,
-        };
+        let lost_status = |name: &str| status_if_lost(shown.get(name).copied(), is_invalid(name));
 
         let is_stale = |name: &str| matches!(refused.get(name), Some(Refusal::Older { .. }));
         self.missing
-            .retain(|name, _| status_if_lost(name).is_some() && !is_stale(name) && self.verified.contains_key(name));
+            .retain(|name, _| lost_status(name).is_some() && !is_stale(name) && self.verified.contains_key(name));
         let mut kept = Vec::new();
         for (name, peer) in &self.verified {
-            let Some(status) = status_if_lost(name) else { continue };
+            let Some(status) = lost_status(name) else { continue };
             if !is_stale(name) {
                 let missing_since = *self.missing.entry(name.clone()).or_insert(now);
                 if now.since(missing_since) >= GRACE {
@@ -564,6 +559,15 @@ impl Roster {
         }
 
         deltas
+    }
+}
+
+/// The status of a peer that gossip no longer shows, or shows with an invalid record; `None` for any other.
+fn status_if_lost(shown: Option<Status>, is_invalid: bool) -> Option<Status> {
+    match shown {
+        None => Some(Status::Unknown),
+        Some(status) if is_invalid => Some(status),
+        Some(_) => None,
     }
 }
 

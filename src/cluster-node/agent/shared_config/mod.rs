@@ -129,6 +129,10 @@ impl Stepped {
     }
 }
 
+fn route_to(driver: &FollowerDriver, id: &str, members: &[Member], port: u16) -> Option<Route> {
+    Route::to(driver.peers.get(id)?, members, port)
+}
+
 /// Sends `request` to the peer `id`. Returns that id with the response, so that several requests can run at once.
 async fn ask_peer(
     id: String,
@@ -179,10 +183,6 @@ async fn run_follower(
             answers.send_replace(Some((report, chain)));
         }
 
-        let ask = |id: String, request| {
-            let route = driver.peers.get(&id).and_then(|peer| Route::to(peer, &members, port));
-            ask_peer(id, route, Arc::clone(&identity), request)
-        };
         match step.unwrap_or(Step::Wait(Time::MAX)) {
             Step::Poll(peers) => {
                 let request = Request::Poll(driver.follower.report().head.as_ref().map(Link::digest));
@@ -191,7 +191,8 @@ async fn run_follower(
                 loop {
                     // Fills the free slots, then waits for one answer.
                     for id in waiting.by_ref().take(MAX_RUNNING_POLLS - running.len()) {
-                        running.spawn(ask(id, request));
+                        let route = route_to(&driver, &id, &members, port);
+                        running.spawn(ask_peer(id, route, Arc::clone(&identity), request));
                     }
                     let Some(Ok((id, response))) = running.join_next().await else { break };
                     let report = if let Some(Response::Report(report)) = response { Some(*report) } else { None };
@@ -199,7 +200,8 @@ async fn run_follower(
                 }
             }
             Step::Fetch(peer) => {
-                let (id, response) = ask(peer, Request::Fetch).await;
+                let route = route_to(&driver, &peer, &members, port);
+                let (id, response) = ask_peer(peer, route, Arc::clone(&identity), Request::Fetch).await;
                 let chain = if let Some(Response::Chain(chain)) = response { Some(chain) } else { None };
                 driver.follower.fetched(clock::uptime(), &id, chain);
             }

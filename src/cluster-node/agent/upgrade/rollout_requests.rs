@@ -238,6 +238,11 @@ fn drain_and_reboot(paths: &Paths, task: &Mutex<Task>, is_unattended: bool) -> b
     })
 }
 
+fn show_transfer(task: &Mutex<Task>, meter: &mut Meter, transfer: Transfer) {
+    lock_task(task).transfer = Some(transfer);
+    meter.show(transfer);
+}
+
 /// Installs the upgrade at `url`, if its version is still `version`.
 fn install(paths: &Paths, task: &Mutex<Task>, version: &str, url: String, is_unattended: bool) -> Result<(), Failure> {
     let source = Source::new(url.into());
@@ -246,10 +251,7 @@ fn install(paths: &Paths, task: &Mutex<Task>, version: &str, url: String, is_una
         return Err(refused(&source.name, "it is not a URL"));
     }
     let mut meter = Meter::new();
-    let mut progress = |transfer| {
-        lock_task(task).transfer = Some(transfer);
-        meter.show(transfer);
-    };
+    let mut progress = |transfer| show_transfer(task, &mut meter, transfer);
     let file = fetch(paths, source, Route::Direct, &mut progress)?;
     let found = file.claim()?.version.to_string();
     if found != version {

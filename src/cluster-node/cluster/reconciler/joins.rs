@@ -71,23 +71,18 @@ impl Joins {
     ) -> Option<Vec<String>> {
         let stored = self.seeds.as_deref().unwrap_or_default();
         let address_of = |member: &Member| SocketAddr::new(member.addr, member.port).to_string();
-        let expelled: BTreeSet<&str> = roster
+
+        let expelled = roster
             .refused()
             .filter(|(_, refusal)| matches!(refusal, Refusal::Expelled | Refusal::Superseded))
-            .map(|(name, _)| name)
-            .collect();
-
-        let ephemeral: BTreeSet<&String> = roster
+            .map(|(name, _)| name);
+        let ephemeral = roster
             .verified()
             .map(|peer| peer.record())
             .filter(|it| membership.is_ephemeral(&it.node_id))
-            .map(|record| &record.name)
-            .collect();
-        let is_unfit = |member: &&Member| {
-            expelled.contains(member.name.as_str())
-                || ephemeral.contains(&member.name)
-                || member.tags.contains_key(EPHEMERAL_TAG)
-        };
+            .map(|record| record.name.as_str());
+        let unfit_names: BTreeSet<&str> = expelled.chain(ephemeral).collect();
+        let is_unfit = |it: &&Member| unfit_names.contains(it.name.as_str()) || it.tags.contains_key(EPHEMERAL_TAG);
 
         let answers = |member: &&Member| member.status == Status::Alive && roster.is_verified(&member.name);
         let alive: Vec<String> = members.iter().filter(|it| answers(it) && !is_unfit(it)).map(address_of).collect();

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs;
 use std::io::{self, ErrorKind};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use log::warn;
 
@@ -59,32 +59,45 @@ impl Mirror {
     }
 }
 
+/// Where the three parts of a [`Mirror`] are stored.
+struct Directories {
+    table: PathBuf,
+    copied: PathBuf,
+    hidden: PathBuf,
+}
+
+impl Directories {
+    fn change(&self, from: &Mirror, to: &Mirror) -> io::Result<()> {
+        write(&self.hidden, &from.hidden, &to.hidden)?;
+        write(&self.copied, &from.copied, &to.copied)?;
+        write(&self.table, &from.table, &to.table)
+    }
+}
+
 /// Updates the table. Returns the warnings of `initctl check`; `None` if nothing has changed. A table with a mistake
 /// would leave the machine without its own units, so the update is undone, and the error names the mistake.
 pub fn update(paths: &Paths, lock: &Lock, partition: &Partition) -> base::Result<Option<Vec<Finding>>> {
-    let table = paths.resolve(Path::new(TABLE));
-    let copied = lock.directory().join(COPIED);
-    let hidden = lock.directory().join("hidden-units");
-    let change = |from: &Mirror, to: &Mirror| {
-        write(&hidden, &from.hidden, &to.hidden)?;
-        write(&copied, &from.copied, &to.copied)?;
-        write(&table, &from.table, &to.table)
+    let directories = Directories {
+        table: paths.resolve(Path::new(TABLE)),
+        copied: lock.directory().join(COPIED),
+        hidden: lock.directory().join("hidden-units"),
     };
+    let Directories { table, copied, hidden } = &directories;
 
     let contents = |directory: &Path| read(directory).map_err(|error| reason(&error));
-    let old = Mirror { table: contents(&table)?, copied: contents(&copied)?, hidden: contents(&hidden)? };
+    let old = Mirror { table: contents(table)?, copied: contents(copied)?, hidden: contents(hidden)? };
     let wanted = contents(&partition.path("units.d"))?;
     let new = old.updated(wanted);
     if new == old {
         return Ok(None);
     }
 
-    let checked = match change(&old, &new) {
+    let checked = match directories.change(&old, &new) {
         Ok(()) => check(),
         Err(error) => Err(reason(&error).into()),
     };
     if checked.is_err()
-        && let Err(error) = change(&new, &old)
+        && let Err(error) = directories.change(&new, &old)
     {
         warn!("unable to restore {}: {}; it may have a mistake until the next boot", table.display(), reason(&error));
     }

@@ -59,20 +59,25 @@ impl<'a> NewImage<'a> {
         // The digest covers the bytes of the manifest that were parsed. A second read could find a changed file.
         let parsed = start.get(..manifest.length).unwrap_or_default();
         let signatures = Signatures { manifest: String::from_utf8_lossy(parsed).into_owned(), signer };
-        let mut appended_check = signature_to_check.map(|text| (text, Sha512::new_with_prefix(parsed)));
         let image = NewImage { manifest, signatures, paths, demand: k3s_binary::demand(paths), file, progress };
 
-        let hash_chunk = |chunk: &[u8]| {
-            if let Some((_, digest)) = &mut appended_check {
-                digest.update(chunk);
+        match signature_to_check {
+            Some(text) => {
+                let digest = image.verify_and_hash(Sha512::new_with_prefix(parsed)).map_err(unreadable)?;
+                ssh_signature::verify(&text, &digest.finalize(), &keys)?;
             }
-            Ok(())
-        };
-        image.read(Stage::Verify, hash_chunk).map_err(unreadable)?;
-        if let Some((text, digest)) = appended_check {
-            ssh_signature::verify(&text, &digest.finalize(), &keys)?;
+            None => image.read(Stage::Verify, |_| Ok(())).map_err(unreadable)?,
         }
         Ok(image)
+    }
+
+    /// Verifies the image by its manifest, and adds its bytes to `digest`.
+    fn verify_and_hash(&self, mut digest: Sha512) -> io::Result<Sha512> {
+        self.read(Stage::Verify, |chunk| {
+            digest.update(chunk);
+            Ok(())
+        })?;
+        Ok(digest)
     }
 
     /// Passes the chunks of the image to `take`, and verifies them, since the file may have changed.

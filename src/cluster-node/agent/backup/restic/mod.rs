@@ -272,12 +272,7 @@ impl<'a> Restic<'a> {
         let arguments = ["restore", "--no-lock", "--sparse", "--verify", &option, &source];
 
         let mut last_report = Report::default();
-        let mut on_line = |line: String| {
-            if let Ok(report) = serde_json::from_str::<Report>(&line) {
-                progress(report.bytes_done.saturating_add(report.bytes_skipped));
-                last_report = report;
-            }
-        };
+        let mut on_line = |line: String| follow_restore(&line, &mut last_report, progress);
         let finished = self.start(&arguments).and_then(|child| self.finish(child, Timeout::None, &mut on_line));
         let (result, errors) = match finished {
             Ok(ending) => (ending.result, ending.errors),
@@ -296,6 +291,14 @@ impl<'a> Restic<'a> {
             missing: if has_tried_all { errors.missing } else { Files::default() },
             refused: errors.refused,
         }
+    }
+}
+
+/// Passes on the progress in a line of `restic restore`, and remembers the line. Ignores a line that is no report.
+fn follow_restore(line: &str, last_report: &mut Report, progress: &mut dyn FnMut(u64)) {
+    if let Ok(report) = serde_json::from_str::<Report>(line) {
+        progress(report.bytes_done.saturating_add(report.bytes_skipped));
+        *last_report = report;
     }
 }
 
