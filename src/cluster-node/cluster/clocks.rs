@@ -330,7 +330,8 @@ mod tests {
         let text = "unable to join the k3s cluster: the clock of this node is 3 h behind that of the server node1, too \
                     far off to accept its certificates; give both hosts a time server";
         assert_eq!(obstacle(&[-3 * HOUR, 0]).as_deref(), Some(text));
-        assert!(obstacle(&[2400 * HOUR, 0]).is_some_and(|text| text.contains(" 100 days ahead of ")));
+        let far_ahead = obstacle(&[2400 * HOUR, 0]);
+        assert!(far_ahead.as_ref().is_some_and(|text| text.contains(" 100 days ahead of ")), "{far_ahead:?}");
         for harmless in [&[-HOUR, 0][..], &[26 * HOUR, 0], &[0, 3 * HOUR, 0], &[0]] {
             assert_eq!(obstacle(harmless), None, "{harmless:?}");
         }
@@ -355,7 +356,8 @@ mod tests {
         assert_eq!(text_on(&clocks, 1).as_deref(), Some(other));
 
         assert_eq!(text_on(&[clock(0, Server), clock(60, Server)], 0), None);
-        assert!(text_on(&[clock(0, Server), clock(61, Guess)], 0).is_some_and(|text| text.contains("1 min ahead")));
+        let warning = text_on(&[clock(0, Server), clock(61, Guess)], 0);
+        assert!(warning.as_ref().is_some_and(|text| text.contains("1 min ahead")), "{warning:?}");
         assert_eq!(text_on(&clocks[..1], 0), None, "peers of older versions do not answer");
     }
 

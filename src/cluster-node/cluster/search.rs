@@ -300,7 +300,7 @@ mod tests {
 
         for now in (0..3600).step_by(10) {
             let asks = search.alone(&targets, Time::from_secs(now));
-            assert!(asks.contains(&targets[1]));
+            assert!(asks.contains(&targets[1]), "{asks:?}");
             if asks.contains(&targets[0]) {
                 asked += 1;
                 search.refuse(&targets[0], Time::from_secs(now));
@@ -327,7 +327,8 @@ mod tests {
 
         assert!(late.len() <= 200, "{}", late.len());
         assert!(lost.iter().all(|address| late.contains(address)), "{late:?}");
-        assert!(ask(&addresses(1..42), day + 1000..day + 1011).contains(&addresses(41..42)[0]));
+        let asked = ask(&addresses(1..42), day + 1000..day + 1011);
+        assert!(asked.contains(&addresses(41..42)[0]), "{asked:?}");
     }
 
     #[test]

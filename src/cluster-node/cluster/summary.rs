@@ -325,7 +325,8 @@ mod tests {
 
             assert!(parse_request(&keyring, from, to, &bytes).is_none() || bytes == *original);
             let problem = parse_reply([7; 16], &bytes).and_then(|(_, summary)| summary.problem);
-            assert!(!problem.unwrap_or_default().contains(char::is_control));
+            let text = problem.unwrap_or_default();
+            assert!(!text.contains(char::is_control), "{text:?}");
         }
     }
 }

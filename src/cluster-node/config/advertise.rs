@@ -69,7 +69,8 @@ mod tests {
         for name in ["home.example.org", "home.example.org.", "node1", "1a.example", "stack_node-1"] {
             assert_eq!(Advertise::parse(name), Ok(Advertise::Name { name: name.to_owned(), address: None }));
         }
-        assert!(matches!(Advertise::parse("2001:db8::1"), Ok(Advertise::Address(_))));
+        let parsed = Advertise::parse("2001:db8::1");
+        assert!(matches!(parsed, Ok(Advertise::Address(_))), "{parsed:?}");
 
         let long = "a".repeat(64);
         for wrong in

@@ -164,8 +164,8 @@ mod tests {
         let first = with_block(OTHER, &one).unwrap();
         assert_eq!(first, joined(&[OTHER, BLOCK.as_bytes()]));
         assert_eq!(with_block(&first, &one), None);
-        assert!(block_contains(&first, &one));
-        assert!(!block_contains(&first, "10.42.0.1\tnode2.mesh\n"));
+        assert!(block_contains(&first, &one), "{}", first.escape_ascii());
+        assert!(!block_contains(&first, "10.42.0.1\tnode2.mesh\n"), "{}", first.escape_ascii());
         assert!(!block_contains(OTHER, &one));
 
         let later = joined(&[&first, b"10.0.0.9 appended by another, no end of line"]);

@@ -225,7 +225,8 @@ fn two_exits_in_one_document_keep_their_own_codes() {
         Observer::default().observe(&program("startsecs=0").0, &Status { units: vec![unit], ..Status::default() });
 
     let exits = events.iter().filter(|event| event.name == "PROCESS_STATE_EXITED");
-    assert!(exits.map(|event| event.payload.contains("expected:1")).eq([false, true]));
+    let are_expected: Vec<bool> = exits.map(|event| event.payload.contains("expected:1")).collect();
+    assert_eq!(are_expected, [false, true]);
 }
 
 #[test]
@@ -249,7 +250,8 @@ fn the_option_only_keeps_the_assigned_ports_and_the_release_task() {
     let units = only("b").unwrap().1;
     assert!(units.iter().map(|unit| &unit.name).eq(["release", "b"]));
     assert_eq!(units[1].env["PORT"], "5100");
-    assert!(only("c").unwrap_err().to_string().contains("no Procfile has a process c"));
+    let mistake = only("c").unwrap_err().to_string();
+    assert!(mistake.contains("no Procfile has a process c"), "{mistake:?}");
 }
 
 #[test]
@@ -269,7 +271,7 @@ fn output_goes_where_the_file_says() {
 fn a_setting_that_changes_its_meaning_gets_a_note() {
     let (plan, _) =
         program("command=x\nstartsecs=0\nstopsignal=3\nstopwaitsecs=0\numask=2\n[supervisord]\nnodaemon=true");
-    assert!(plan.notes().next().is_none());
+    assert_eq!(plan.notes().next(), None);
 
     for (lines, word) in [
         ("depends_on=db", "depends_on is ignored: give the other program a lower priority"),
@@ -295,7 +297,8 @@ fn only_a_check_names_keys_that_supervisord_ignores() {
     let text = "[program:a]\ncommand=a\nautorestrat=true\nstdout_capture_maxbytes=1MB\n[include]\nfiles=/srv/*/a.conf";
     assert_eq!(translated("/s", text, 0).unwrap().0.notes().next(), None);
     let (plan, _) = translated_in("/s", text, &|context| context.helper = None).unwrap();
-    assert!(plan.notes().any(|note| note.contains("did you mean autorestart")));
+    let notes: Vec<_> = plan.notes().collect();
+    assert!(notes.iter().any(|note| note.contains("did you mean autorestart")), "{notes:?}");
 }
 
 #[test]
@@ -314,7 +317,7 @@ fn sections_may_be_appended_to_the_missing_file_of_the_package() {
 
 #[test]
 fn an_error_names_its_file_line_and_cause() {
-    for (path, text, cause) in [
+    let cases = [
         ("/s", "[program:a]\ncommand=%(ENV_NO)s", "NO is not set"),
         ("/s", "[program:a]\ncommand=date +%F", "%%"),
         ("/s", "[program:a]\ncommand=sh -c 'a ; b'", "comment"),
@@ -331,7 +334,9 @@ fn an_error_names_its_file_line_and_cause() {
         ("/crontab", "\n* * * * /bin/x", "too few"),
         ("/etc/cron.d/a", "@daily /bin/x\n@daily www x", "names none"),
         ("/etc/cron.d/a", "\n* * * * * nobody a", "no user"),
-    ] {
+    ];
+
+    for (path, text, cause) in cases {
         let mistake = translated(path, text, 0).unwrap_err().to_string();
         assert!(mistake.starts_with(&format!("{path}:2: ")), "{mistake}");
         assert!(mistake.contains(cause), "{mistake}");
@@ -351,7 +356,7 @@ fn a_procfile_runs_whole_lines_after_its_release() {
 #[test]
 fn a_crontab_may_name_users() {
     // The crontab, the line behind its schedule, and the user and the script of the job.
-    for (path, line, user, script) in [
+    let cases = [
         ("/etc/cron.d/a", "node a >/proc/1/fd/1", Some("node"), "exec 7>&1; a >/dev/fd/7"),
         ("/etc/cron.d/a", "root a >b 2>/proc/1/fd/1", None, "a >b 2>/proc/1/fd/1"),
         ("/etc/cron.d/a", "export A=1; x", None, "export A=1; x"),
@@ -362,7 +367,9 @@ fn a_crontab_may_name_users() {
         ("/linked/crontabs/www", "date +%F", Some("www"), "date +%F"),
         ("/etc/crontabs/www", "date +%F", Some("www"), "date +%F"),
         ("/var/spool/cron/crontabs/www", "cat%a%b", Some("www"), "printf '%s\\n' 'a\nb' | { cat\n}"),
-    ] {
+    ];
+
+    for (path, line, user, script) in cases {
         let job = translated(path, &format!("A = 'b'\nCRON_TZ=UTC\n*/5\t* * * *  {line}"), 0).unwrap().1.remove(0);
         assert_eq!(job.attributes.user, user.map(|name| UserOrGroup::Name(name.into())));
         assert_eq!(job.exec[2].as_str(), script);
@@ -464,6 +471,7 @@ fn a_mistake_in_a_socket_or_the_log_opens_nothing_and_stops_no_program() {
         let (plan, units) = translated("/s", &format!("{section}\n[program:a]\ncommand=/bin/x"), 0).unwrap();
         assert!(plan.server.sockets.is_empty(), "{section}");
         assert!(units.iter().any(|unit| unit.name == "a"), "{section}");
-        assert!(plan.notes().any(|note| note.contains("/s:") && note.contains(remedy)), "{section}");
+        let notes: Vec<String> = plan.notes().collect();
+        assert!(notes.iter().any(|note| note.contains("/s:") && note.contains(remedy)), "{section}: {notes:?}");
     }
 }

@@ -302,12 +302,17 @@ mod tests {
         files.iter().map(|(name, text)| ((*name).to_owned(), (*text).to_owned())).collect()
     }
 
+    #[track_caller]
+    fn assert_no_event(event: Option<FileEvent>) {
+        assert!(event.is_none(), "{event:?}");
+    }
+
     #[test]
     fn appends_and_keeps_what_was_there() {
         let directory = tempfile::tempdir().unwrap();
         let now = Instant::now();
-        assert!(LogFile::new(directory.path(), "a", WIDE).append(b"one\n", 1, now, |_| {}).is_none());
-        assert!(LogFile::new(directory.path(), "a", WIDE).append(b"two\n", 1, now, |_| {}).is_none());
+        assert_no_event(LogFile::new(directory.path(), "a", WIDE).append(b"one\n", 1, now, |_| {}));
+        assert_no_event(LogFile::new(directory.path(), "a", WIDE).append(b"two\n", 1, now, |_| {}));
         assert_eq!(fs::read(directory.path().join("a.log")).expect("written"), b"one\ntwo\n");
     }
 
@@ -315,7 +320,7 @@ mod tests {
     fn nothing_is_glued_to_a_torn_line() {
         let directory = tempfile::tempdir().unwrap();
         fs::write(directory.path().join("a.log"), "the power went aw").expect("written");
-        assert!(LogFile::new(directory.path(), "a", WIDE).append(b"one\n", 1, Instant::now(), |_| {}).is_none());
+        assert_no_event(LogFile::new(directory.path(), "a", WIDE).append(b"one\n", 1, Instant::now(), |_| {}));
         assert_eq!(files(&directory), named(&[("a.log", "the power went aw\none\n")]));
     }
 
@@ -325,7 +330,7 @@ mod tests {
         let mut file = LogFile::new(directory.path(), "a", Retention { size: 4, keep: 2 });
 
         for text in [&b"1\n"[..], b"2\n", b"3\n", b"four, too large\n", b"5\n", b"6\n"] {
-            assert!(file.append(text, 1, Instant::now(), |_| {}).is_none());
+            assert_no_event(file.append(text, 1, Instant::now(), |_| {}));
         }
         assert_eq!(
             files(&directory),
@@ -334,11 +339,11 @@ mod tests {
 
         // The table keeps fewer files now.
         let mut file = LogFile::new(directory.path(), "a", Retention { size: 4, keep: 1 });
-        assert!(file.append(b"7\n", 1, Instant::now(), |_| {}).is_none());
+        assert_no_event(file.append(b"7\n", 1, Instant::now(), |_| {}));
         assert_eq!(files(&directory), named(&[("a.log", "7\n"), ("a.log.1", "5\n6\n")]));
 
         let mut file = LogFile::new(directory.path(), "a", Retention { size: 4, keep: 0 });
-        assert!(file.append(b"eight\n", 1, Instant::now(), |_| {}).is_none());
+        assert_no_event(file.append(b"eight\n", 1, Instant::now(), |_| {}));
         assert_eq!(files(&directory), named(&[("a.log", "eight\n")]));
     }
 
@@ -356,7 +361,7 @@ mod tests {
                 fs::rename(directory.path().join(from), directory.path().join(to)).expect("renamed");
             }
             let mut file = LogFile::new(directory.path(), "a", Retention { size: 2, keep: 3 });
-            assert!(file.append(b"5\n", 1, Instant::now(), |_| {}).is_none());
+            assert_no_event(file.append(b"5\n", 1, Instant::now(), |_| {}));
             let whole = [("a.log", "5\n"), ("a.log.1", "4\n"), ("a.log.2", "3\n"), ("a.log.3", "2\n")];
             assert_eq!(files(&directory), named(&whole), "after {made} renames");
         }
@@ -366,9 +371,9 @@ mod tests {
     fn a_file_that_was_deleted_is_made_anew() {
         let directory = tempfile::tempdir().unwrap();
         let mut file = LogFile::new(directory.path(), "a", WIDE);
-        assert!(file.append(b"one\n", 1, Instant::now(), |_| {}).is_none());
+        assert_no_event(file.append(b"one\n", 1, Instant::now(), |_| {}));
         fs::remove_file(directory.path().join("a.log")).expect("deleted");
-        assert!(file.append(b"two\n", 1, Instant::now(), |_| {}).is_none());
+        assert_no_event(file.append(b"two\n", 1, Instant::now(), |_| {}));
         assert_eq!(files(&directory), named(&[("a.log", "two\n")]));
     }
 
@@ -376,9 +381,9 @@ mod tests {
     fn a_file_that_was_renamed_is_made_anew() {
         let directory = tempfile::tempdir().unwrap();
         let mut file = LogFile::new(directory.path(), "a", WIDE);
-        assert!(file.append(b"one\n", 1, Instant::now(), |_| {}).is_none());
+        assert_no_event(file.append(b"one\n", 1, Instant::now(), |_| {}));
         fs::rename(directory.path().join("a.log"), directory.path().join("a.log.old")).expect("renamed");
-        assert!(file.append(b"two\n", 1, Instant::now(), |_| {}).is_none());
+        assert_no_event(file.append(b"two\n", 1, Instant::now(), |_| {}));
         assert_eq!(files(&directory), named(&[("a.log", "two\n"), ("a.log.old", "one\n")]));
     }
 
@@ -390,17 +395,20 @@ mod tests {
         let mut file = LogFile::new(directory.path(), "a", Retention { size: 4, keep: 1 });
         let start = Instant::now();
 
-        assert!(file.append(b"1\n2\n", 2, start, |_| {}).is_none());
-        assert!(matches!(file.append(b"3\n", 1, start, |_| {}), Some(FileEvent::Unrotatable(..))));
+        assert_no_event(file.append(b"1\n2\n", 2, start, |_| {}));
+        let event = file.append(b"3\n", 1, start, |_| {});
+        assert!(matches!(event, Some(FileEvent::Unrotatable(..))), "{event:?}");
 
         // Reported once, and not tried again for every line.
-        assert!(file.append(b"4\n", 1, start, |_| {}).is_none());
+        assert_no_event(file.append(b"4\n", 1, start, |_| {}));
         assert_eq!(fs::read(directory.path().join("a.log")).expect("read"), b"1\n2\n3\n4\n");
-        assert!(matches!(file.append(b"5\n", 1, start, |_| {}), Some(FileEvent::Unwritable(..))));
+        let event = file.append(b"5\n", 1, start, |_| {});
+        assert!(matches!(event, Some(FileEvent::Unwritable(..))), "{event:?}");
 
         fs::remove_dir(&older).expect("out of the way");
         let later = start + Duration::from_secs(2);
-        assert!(matches!(file.append(b"6\n", 1, later, |_| {}), Some(FileEvent::Recovered(_, 1))));
+        let event = file.append(b"6\n", 1, later, |_| {});
+        assert!(matches!(event, Some(FileEvent::Recovered(_, 1))), "{event:?}");
         assert_eq!(files(&directory), named(&[("a.log", "6\n"), ("a.log.1", "1\n2\n3\n4\n")]));
     }
 
@@ -410,8 +418,8 @@ mod tests {
         let mut file = LogFile::new(directory.path(), "a", WIDE);
         let mut marked = None;
 
-        assert!(file.append(b"one\n", 1, Instant::now(), |_| {}).is_none());
-        assert!(file.append(b"tw", 1, Instant::now(), |mark| marked = Some(mark)).is_none());
+        assert_no_event(file.append(b"one\n", 1, Instant::now(), |_| {}));
+        assert_no_event(file.append(b"tw", 1, Instant::now(), |mark| marked = Some(mark)));
         let mark = marked.expect("marked");
         assert_eq!(mark.size, 4);
 
@@ -433,9 +441,10 @@ mod tests {
         let mut file = LogFile::new(&dir, "a", WIDE);
         let start = Instant::now();
 
-        assert!(matches!(file.append(b"x\n", 1, start, |_| {}), Some(FileEvent::Unwritable(..))));
-        assert!(file.append(b"x\n", 1, start, |_| {}).is_none());
-        assert!(file.append(b"x\ny\n", 2, start + Duration::from_secs(2), |_| {}).is_none());
+        let event = file.append(b"x\n", 1, start, |_| {});
+        assert!(matches!(event, Some(FileEvent::Unwritable(..))), "{event:?}");
+        assert_no_event(file.append(b"x\n", 1, start, |_| {}));
+        assert_no_event(file.append(b"x\ny\n", 2, start + Duration::from_secs(2), |_| {}));
 
         fs::remove_file(&dir).expect("removed");
         assert!(file.append(b"x\n", 1, start + Duration::from_secs(2), |_| {}).is_none(), "left alone for a while");

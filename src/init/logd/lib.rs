@@ -341,7 +341,7 @@ mod tests {
 
     #[test]
     fn an_invalid_command_line_is_refused() {
-        for (text, error) in [
+        let cases = [
             ("", "--dir is missing"),
             ("--dir", "--dir needs a directory"),
             ("--dir /x", "there is no pipe to read"),
@@ -356,7 +356,9 @@ mod tests {
             ("--dir /x 5=a:9:1:1", "5=a:9:1:1 is not FD=NAME or FD=NAME:SIZE:KEEP"),
             ("--dir /x +5=a", "+5=a is not FD=NAME or FD=NAME:SIZE:KEEP"),
             ("--dir /x 5=", "5= is not FD=NAME or FD=NAME:SIZE:KEEP"),
-        ] {
+        ];
+
+        for (text, error) in cases {
             assert_eq!(parse_line(text), Err(error.to_owned()), "{text}");
         }
     }

@@ -207,7 +207,7 @@ mod tests {
         let mut lines = LineSplitter::default();
         for chunk in long.chunks(777) {
             lines.take(chunk, |_| ());
-            assert!(lines.rest.len() <= MAX_LINE_BYTES);
+            assert!(lines.rest.len() <= MAX_LINE_BYTES, "{}", lines.rest.len());
         }
     }
 }

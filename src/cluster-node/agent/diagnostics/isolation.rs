@@ -103,7 +103,8 @@ mod tests {
         let name = "node1".to_owned();
         let addr = [10, 9, 9, 9].into();
         let own = Member { name, addr, port: 7946, tags: Default::default(), status: Status::Alive };
-        assert!(declarations.trouble(&own, Time::from_secs(460)).is_some_and(|text| text.contains(" 10.9.9.9:7946;")));
+        let trouble = declarations.trouble(&own, Time::from_secs(460));
+        assert!(trouble.as_ref().is_some_and(|text| text.contains(" 10.9.9.9:7946;")), "{trouble:?}");
         assert_eq!(declarations.trouble(&own, Time::from_secs(461)), None);
     }
 

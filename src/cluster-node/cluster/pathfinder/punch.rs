@@ -180,8 +180,10 @@ mod tests {
         assert_eq!([1, 2].map(|rounds| pause(rounds, [a, b])), [10, 40].map(Duration::from_secs));
         for rounds in [3, 4, 100] {
             assert_eq!(pause(rounds, [a, b]), pause(rounds, [b, a]));
-            assert!(pause(rounds, [a, b]).abs_diff(pause(rounds, [a, c])) > ROUND_DURATION);
+            let difference = pause(rounds, [a, b]).abs_diff(pause(rounds, [a, c]));
+            assert!(difference > ROUND_DURATION, "{difference:?}");
         }
-        assert!((Duration::from_secs(600)..=MAX_PAUSE).contains(&pause(100, [a, c])));
+        let longest = pause(100, [a, c]);
+        assert!((Duration::from_secs(600)..=MAX_PAUSE).contains(&longest), "{longest:?}");
     }
 }

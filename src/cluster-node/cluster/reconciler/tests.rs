@@ -335,7 +335,8 @@ fn a_dns_target_is_resolved_only_while_a_member_is_missing_even_if_gossip_forgot
     assert_eq!(missing.name.as_str(), "node3");
     assert_eq!(missing.last_seen, Some(UnixTime::from_secs(START.unix_secs() + 60)));
     // About one lookup every 30 s during that hour, and more at its beginning.
-    assert!((120..160).contains(&fake.take(|action| *action == lookup).len()));
+    let lookup_count = fake.take(|action| *action == lookup).len();
+    assert!((120..160).contains(&lookup_count), "{lookup_count:?}");
 
     fake.handle(Event::LookedUp("server.example".to_owned(), vec![(ip(2), 7946).into(), (ip(9), 7946).into()]));
     assert_eq!([2, 9].map(|host| fake.has_done(&Action::Seek(format!("{}:7946", ip(host))))), [false, true]);

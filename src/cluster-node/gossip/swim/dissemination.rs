@@ -176,7 +176,8 @@ mod tests {
 
         assert_eq!(times, 12, "three times the retransmit multiplier of 4");
         // Afterwards only probes are due.
-        assert!(fixture.deadline().is_some_and(|at| at >= fixture.swim.probe_at));
+        let deadline = fixture.deadline();
+        assert!(deadline.is_some_and(|at| at >= fixture.swim.probe_at), "{deadline:?}");
     }
 
     #[test]
@@ -198,7 +199,10 @@ mod tests {
         let mut fixture = Fixture::among(&["b"]);
         fixture.receive(Message::Alive(alive("b", 2)));
         let sent = gossip(&mut fixture);
-        assert!(matches!(&sent[..], [Action::Send { to, node_pmax: Some(5), .. }] if *to == address_of("b")));
+        assert!(
+            matches!(&sent[..], [Action::Send { to, node_pmax: Some(5), .. }] if *to == address_of("b")),
+            "{sent:?}"
+        );
     }
 
     #[test]
@@ -272,7 +276,8 @@ mod tests {
         fixture.receive(Message::Alive(Alive { meta: vec![0; 512], node, addr, ..alive("b", u32::MAX / 2) }));
         fixture.receive(Message::Alive(alive("c", 1)));
         for _ in 0..20 {
-            assert!(sizes(&gossip(&mut fixture)).iter().all(|size| *size <= 1371));
+            let sent_sizes = sizes(&gossip(&mut fixture));
+            assert!(sent_sizes.iter().all(|size| *size <= 1371), "{sent_sizes:?}");
         }
         assert_eq!(fixture.swim.queue.len(), 0);
     }

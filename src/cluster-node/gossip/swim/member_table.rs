@@ -286,8 +286,8 @@ mod tests {
             let probed: BTreeSet<_> =
                 (0..19).map(|_| table.next_to_probe(now, RETENTION, &mut rng).expect("a member is there")).collect();
             assert_eq!(probed.len(), 19, "round {round}");
-            assert!(!probed.contains(&ME));
-            assert!(!probed.contains(&gone));
+            assert!(!probed.contains(&ME), "{probed:?}");
+            assert!(!probed.contains(&gone), "{probed:?}");
         }
     }
 
@@ -317,7 +317,8 @@ mod tests {
         assert_eq!(table.len_without_left(), 2);
 
         // The indices of forgotten members are reused.
-        assert!(table.insert(member(9, State::Alive), &mut rng).is_some_and(|slot| slot.0 <= 2));
+        let inserted = table.insert(member(9, State::Alive), &mut rng);
+        assert!(inserted.is_some_and(|slot| slot.0 <= 2), "{inserted:?}");
         assert_eq!(table.iter().count(), 3);
     }
 

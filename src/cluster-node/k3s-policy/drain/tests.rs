@@ -346,7 +346,10 @@ fn the_drain_of_a_cancelled_removal_does_not_cordon_again() {
         drain.handle(Duration::ZERO, Event::Observed(Ok(world.view())))
     });
 
-    assert!(matches!(actions, [Action::Cordon(_), Action::Remove(..), Action::Finish(it)] if !it.allows_reboot()));
+    assert!(
+        matches!(&actions, [Action::Cordon(_), Action::Remove(..), Action::Finish(it)] if !it.allows_reboot()),
+        "{actions:?}"
+    );
 }
 
 #[test]

@@ -429,8 +429,10 @@ mod tests {
     #[test]
     fn a_later_restore_wins_whatever_the_clock_says() {
         let first = Epoch::new(1_800_000_000, u16::MAX, [].into_iter());
-        assert!(Epoch::new(1_800_000_001, 0, [].into_iter()) > first);
-        assert!(Epoch::new(5, 0, [first].into_iter()) > first);
+        let by_clock = Epoch::new(1_800_000_001, 0, [].into_iter());
+        assert!(by_clock > first, "{by_clock:?}");
+        let by_predecessor = Epoch::new(5, 0, [first].into_iter());
+        assert!(by_predecessor > first, "{by_predecessor:?}");
 
         for mark in [done(first.0), pending(1), Mark { before: None, ..done(2) }] {
             assert_eq!(Mark::parse(&mark.tag()), Some(mark));

@@ -349,7 +349,8 @@ fn the_server_that_drains_a_node_also_releases_it() {
     let mut world = World::new(3);
     world.store(world.admit(0, 3).unwrap());
     world.store(world.view(1).cancel(&[world.machines[3].id.clone()]).unwrap());
-    assert!(matches!([0, 1].map(|k| world.view(k).next(false)), [Some(Step::Release(..)), None]));
+    let steps = [0, 1].map(|k| world.view(k).next(false));
+    assert!(matches!(steps, [Some(Step::Release(..)), None]), "{steps:?}");
 }
 
 #[test]

@@ -360,13 +360,15 @@ mod tests {
         let mut older = of(34, 3);
         assert_todo(&older, "oom-score", &[&template, &settings]);
         assert_eq!(apply_oom_score_fixes(&mut older).state, State::Fine);
-        assert!(older.containerd.template.as_ref().is_some_and(|text| text.contains("\nimports = [")));
+        let written = older.containerd.template.as_ref();
+        assert!(written.is_some_and(|text| text.contains("\nimports = [")), "{written:?}");
 
         // A second `imports` would be an error in the configuration of a newer one.
         older.version = Some(Version { minor: 36, patch: 0, revision: 1 });
         assert_todo(&older, "oom-score", &[&template]);
         assert_eq!(apply_oom_score_fixes(&mut older).state, State::Fine);
-        assert!(older.containerd.template.is_some_and(|text| !text.contains("imports")));
+        let written = older.containerd.template;
+        assert!(written.as_ref().is_some_and(|text| !text.contains("imports")), "{written:?}");
 
         let mut oldest = of(21, 3);
         assert!(find(&oldest, &Failures::new(), "oom-score").is_obstacle());
@@ -479,12 +481,12 @@ mod tests {
         let mut facts = with(|facts| facts.open_files = 1024);
         assert_todo(&facts, "open-files", &["raise the limit of open files to 1048576"]);
         drop_capability(&mut facts, SYS_RESOURCE);
-        assert!(
-            find(&facts, &Failures::new(), "open-files").remedy.is_some_and(|text| text.contains("--ulimit nofile="))
-        );
+        let remedy = find(&facts, &Failures::new(), "open-files").remedy;
+        assert!(remedy.as_ref().is_some_and(|text| text.contains("--ulimit nofile=")), "{remedy:?}");
 
         let facts = with(|facts| facts.pids_max = Some(2048));
-        assert!(find(&facts, &Failures::new(), "pids").remedy.is_some_and(|text| text.contains("--pids-limit=-1")));
+        let remedy = find(&facts, &Failures::new(), "pids").remedy;
+        assert!(remedy.as_ref().is_some_and(|text| text.contains("--pids-limit=-1")), "{remedy:?}");
     }
 
     #[test]
@@ -543,11 +545,8 @@ mod tests {
 
         let lost = Password { exists: false, is_empty: false, has_directory: true, in_data: false, joined: true };
         let facts = with(|facts| facts.password = lost);
-        assert!(
-            find(&facts, &Failures::new(), "node-password")
-                .remedy
-                .is_some_and(|text| text.contains("delete node node1"))
-        );
+        let remedy = find(&facts, &Failures::new(), "node-password").remedy;
+        assert!(remedy.as_ref().is_some_and(|text| text.contains("delete node node1")), "{remedy:?}");
 
         // The first start, and that of a new container with the volume of the last one.
         for (in_data, joined) in [(false, false), (true, true)] {

@@ -65,8 +65,13 @@ mod tests {
         assert_eq!(Freshness::default().stale(Time::from_secs(1000)), None);
         let news = Freshness { heard: Some(Time::from_secs(1000)), ..Freshness::default() };
         assert_eq!([1000, 1089].map(|now| news.stale(Time::from_secs(now))), [None, None]);
-        assert!(news.stale(Time::from_secs(1090)).is_some_and(|why| why.contains("node-agent")));
-        assert!(news.stale(Time::from_secs(999)).is_some_and(|why| why.contains("before the host started")));
+        let too_old = news.stale(Time::from_secs(1090));
+        assert!(too_old.as_ref().is_some_and(|why| why.contains("node-agent")), "{too_old:?}");
+        let from_last_boot = news.stale(Time::from_secs(999));
+        assert!(
+            from_last_boot.as_ref().is_some_and(|why| why.contains("before the host started")),
+            "{from_last_boot:?}"
+        );
     }
 
     #[test]

@@ -478,10 +478,12 @@ mod tests {
         assert_eq!(batches.len(), 3);
         let pieces: Vec<&WireguardPeer> = batches.iter().flatten().collect();
         assert_eq!(pieces.iter().flat_map(|piece| networks(piece)).collect::<Vec<_>>(), all);
-        assert!(flags(pieces[0]).contains(WireguardPeerFlags::ReplaceAllowedIps));
+        let first_flags = flags(pieces[0]);
+        assert!(first_flags.contains(WireguardPeerFlags::ReplaceAllowedIps), "{first_flags:?}");
         assert!(pieces[1..].iter().all(|piece| flags(piece) == WireguardPeerFlags::UpdateOnly));
         for batch in batches {
-            assert!(WireguardAttribute::Peers(batch).value_len() <= MAX_BATCH_BYTES);
+            let batch_bytes = WireguardAttribute::Peers(batch).value_len();
+            assert!(batch_bytes <= MAX_BATCH_BYTES, "{batch_bytes:?}");
         }
     }
 

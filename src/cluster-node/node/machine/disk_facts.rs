@@ -106,7 +106,8 @@ mod tests {
             assert_eq!(lost_identity(&paths), None, "a node without a status document is a container");
             assert_eq!(trouble(&paths), None, "a node without a status document is a container");
             appliance_status::update(&paths, |_| {}).unwrap();
-            assert!(lost_identity(&paths).is_some_and(|text| text.contains("used before")));
+            let warning = lost_identity(&paths);
+            assert!(warning.as_ref().is_some_and(|text| text.contains("used before")), "{warning:?}");
             fs::remove_file(trace).unwrap();
             assert_eq!(lost_identity(&paths), None);
             fs::remove_file(paths.appliance_json()).unwrap();

@@ -193,7 +193,7 @@ mod tests {
         assert_eq!(Grub.entry_file(&longest, &format!("arguments=clusteros.arguments=110 {:220}\n", "")).1.len(), 512);
 
         let script = include_str!("../../../../images/appliance/disk/grub.cfg");
-        assert!(script.contains(&format!("if [ \"$tries\" = {BOOT_ATTEMPTS} ]")));
+        assert!(script.contains(&format!("if [ \"$tries\" = {BOOT_ATTEMPTS} ]")), "{script}");
     }
 
     #[test]

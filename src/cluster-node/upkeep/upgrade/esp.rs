@@ -389,7 +389,10 @@ mod tests {
         for running in ["1", "2"] {
             let plan = damaged(&["1", "2"]).install(&version(running), &version("2")).unwrap();
             assert_eq!(unlinked(&plan), ["clusteros-2.env", "2.linux", "2.grub"]);
-            assert!(plan.contains(&EspAction::CreateEntry("loader/entries/clusteros-2+trial.env".to_owned())));
+            assert!(
+                plan.contains(&EspAction::CreateEntry("loader/entries/clusteros-2+trial.env".to_owned())),
+                "{plan:?}"
+            );
         }
 
         // The trial needs an entry to roll back to.

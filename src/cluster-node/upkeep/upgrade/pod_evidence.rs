@@ -152,7 +152,8 @@ mod tests {
         assert_eq!(assess(Observation::Enabled { servers: 3, pods: Ok(full) }), Verdict::Working);
 
         let silent = |servers| Observation::Enabled { servers, pods: Err("no answer".into()) };
-        assert!(matches!([assess(silent(1)), assess(silent(2))], [Verdict::Unknown, Verdict::Broken(_)]));
+        let verdicts = [assess(silent(1)), assess(silent(2))];
+        assert!(matches!(verdicts, [Verdict::Unknown, Verdict::Broken(_)]), "{verdicts:?}");
         assert_eq!(expect(&silent(3)), None);
         assert_eq!(expect(&ready(false, &[])).unwrap().assess(Some(&ready(false, &[]))), Verdict::Working);
     }

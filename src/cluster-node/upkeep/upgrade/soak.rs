@@ -299,7 +299,8 @@ mod tests {
     fn a_brief_fault_is_not_named_in_place_of_a_lasting_one() {
         let mut soak = installed(None);
         run(&mut soak, |at| look(at, &[(Check::Login, at == 8), (Check::Peer, true)], &[]));
-        assert!(matches!(soak.stage, Stage::Failed { late_fault: Some(fault), .. } if fault == "Peer fails"));
+        let stage = soak.stage;
+        assert!(matches!(&stage, Stage::Failed { late_fault: Some(fault), .. } if fault == "Peer fails"), "{stage:?}");
     }
 
     #[test]

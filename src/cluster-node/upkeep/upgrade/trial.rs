@@ -385,7 +385,8 @@ pub(super) mod tests {
         let mut trial = trial(None);
         let mut poll = |secs, state| trial.poll(Duration::from_secs(secs), &health(state));
         assert_eq!([poll(0, UnitState::Up), poll(2, UnitState::Up)], [[], []]);
-        assert!(matches!(poll(4, UnitState::Backoff)[..], [StoreBaseline(_)]));
+        let on_backoff = poll(4, UnitState::Backoff);
+        assert!(matches!(on_backoff[..], [StoreBaseline(_)]), "{on_backoff:?}");
         assert_eq!([poll(6, UnitState::Backoff), poll(8, UnitState::Up), poll(10, UnitState::Up)], [[], [], []]);
         assert_eq!(poll(12, UnitState::Up).last(), Some(&MarkGood));
     }

@@ -63,7 +63,7 @@ mod tests {
 
     #[test]
     fn patterns() {
-        for (pattern, name, expected) in [
+        let cases = [
             ("[0-9]*.conf", "10-a.conf", true),
             ("*[!a-c]", "xb", false),
             ("*[]x-]y", "a-y", true),
@@ -86,7 +86,9 @@ mod tests {
             ("", "x", false),
             ("wg0", "wg0", true),
             ("wg0", "wg00", false),
-        ] {
+        ];
+
+        for (pattern, name, expected) in cases {
             assert_eq!(matches_pattern(pattern, name), expected, "{pattern} {name}");
         }
     }

@@ -394,6 +394,6 @@ mod tests {
         std::thread::sleep(Duration::from_millis(990_u64.saturating_sub(since.subsec_millis().into())));
         while now_by_every_clock() == second {}
         let coarse = nix::time::clock_gettime(nix::time::ClockId::CLOCK_REALTIME_COARSE).unwrap();
-        assert!(coarse.tv_sec() > second);
+        assert!(coarse.tv_sec() > second, "{coarse:?} is not after {second}");
     }
 }

@@ -192,8 +192,10 @@ mod tests {
                 assert_eq!(line, line.trim_end(), "{limit}: {line}");
             }
         }
-        assert!(detail(&status, &unit, 80, false).contains("  needs        wg0? (up), gone\n"));
-        assert!(detail(&status, &wg0, 80, true).contains("  needed by    web (stopping)\n"));
+        let of_unit = detail(&status, &unit, 80, false);
+        assert!(of_unit.contains("  needs        wg0? (up), gone\n"), "{of_unit:?}");
+        let of_wg0 = detail(&status, &wg0, 80, true);
+        assert!(of_wg0.contains("  needed by    web (stopping)\n"), "{of_wg0:?}");
     }
 
     #[test]

@@ -283,7 +283,8 @@ mod tests {
             assert!(all(end, 8).len() <= 9, "{end}");
         }
         // A damaged document may contain such a time.
-        assert!(ticks(u64::MAX, 8).take(10).count() < 10);
+        let tick_count = ticks(u64::MAX, 8).take(10).count();
+        assert!(tick_count < 10, "{tick_count:?}");
     }
 
     #[test]

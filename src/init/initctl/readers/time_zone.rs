@@ -198,7 +198,8 @@ mod tests {
 
         fs::create_dir_all(root.join("usr/share/zoneinfo/Far")).unwrap();
         fs::write(root.join("usr/share/zoneinfo/Far/East"), zone_file(11 * 3600)).unwrap();
-        assert!(warning("@daily").is_some_and(|text| text.contains("spelling")));
+        let of_daily = warning("@daily");
+        assert!(of_daily.as_ref().is_some_and(|text| text.contains("spelling")), "{of_daily:?}");
         assert_eq!(
             [None, Some("Far/East"), Some(":/etc/localtime")].map(|node| offsets(node, None)),
             [Some([11, 11]); 3]

@@ -123,7 +123,7 @@ fn commands_run_in_order_until_one_fails() {
 
 #[test]
 fn a_setting_keeps_its_meaning() {
-    for (settings, expected) in [
+    let cases = [
         ("RestartSec=5", "backoff = \"5s\""),
         ("TimeoutSec=7\nTimeoutStopSec=1min 30s", "start-timeout = \"7s\"|stop-timeout = \"90s\""),
         ("TimeoutStartSec=infinity\nWatchdogSec=1.5s", "start-timeout = \"none\"|watchdog = \"1500ms\""),
@@ -159,7 +159,9 @@ fn a_setting_keeps_its_meaning() {
         ("Type=forking\nPIDFile=web.pid", r#"env = { PIDFILE = "/run/web.pid" }|pid-file = "/run/web.pid""#),
         ("StartLimitBurst=3\n[Unit]\nStartLimitIntervalSec=60", "give-up = { after = 3, within = \"1m\" }"),
         ("[Unit]\nStartLimitIntervalSec=0\nConditionPathExists=/a\nConditionUser=\nX-Own=1", ""),
-    ] {
+    ];
+
+    for (settings, expected) in cases {
         assert_eq!(service(settings), expected, "{settings}");
     }
 }
@@ -183,10 +185,14 @@ fn a_comment_names_a_setting_that_changes() {
     assert!(service("TimeoutStopSec=0").ends_with("stop-timeout = \"8760h\""));
     assert!(service("[Unit]\nConditionPathExists=%E/a").ends_with("not at each start|when = { path = \"/etc/a\" }"));
     assert!(service("ExecStop=/a 'b c'\nExecStop=/d").ends_with(r#"|stop = ["/bin/sh", "-c", "/a 'b c' && exec /d"]"#));
-    assert!(service("EnvironmentFile=/a\nEnvironment=A=1\nExecStop=/a $A").contains("environment overrides A,"));
-    assert!(service("ExecStartPre=/a").contains("so its dependents start"));
-    assert!(service("ExecStartPre=/a\nSuccessExitStatus=USR1").contains("# SuccessExitStatus: its signals"));
-    assert!(service("Environment=PATH=/a\nExecStopPost=b").contains("# ExecStopPost: its program is looked up"));
+    let lines = service("EnvironmentFile=/a\nEnvironment=A=1\nExecStop=/a $A");
+    assert!(lines.contains("environment overrides A,"), "{lines:?}");
+    let lines = service("ExecStartPre=/a");
+    assert!(lines.contains("so its dependents start"), "{lines:?}");
+    let lines = service("ExecStartPre=/a\nSuccessExitStatus=USR1");
+    assert!(lines.contains("# SuccessExitStatus: its signals"), "{lines:?}");
+    let lines = service("Environment=PATH=/a\nExecStopPost=b");
+    assert!(lines.contains("# ExecStopPost: its program is looked up"), "{lines:?}");
     assert!(service("DynamicUser=yes").ends_with("user = \"nobody\""));
 }
 
@@ -296,9 +302,12 @@ fn a_timer_becomes_a_schedule() {
         assert!(job(&format!("OnCalendar={event}")).contains(&format!("schedule = \"{schedule}\"\n")), "{event}");
     }
 
-    assert!(job("OnBootSec=1\nOnUnitActiveSec=1d").contains("schedule = \"every 24h\"\nrun-at-start = true\n"));
-    assert!(job("OnCalendar=Mon 3:00 Europe/Berlin").contains("\"0 3 * * 1\"\ntime-zone = \"Europe/Berlin\"\n"));
-    assert!(job("OnCalendar=daily UTC").contains("\"0 0 * * *\"\ntime-zone = \"UTC\"\n"));
+    let table = job("OnBootSec=1\nOnUnitActiveSec=1d");
+    assert!(table.contains("schedule = \"every 24h\"\nrun-at-start = true\n"), "{table:?}");
+    let table = job("OnCalendar=Mon 3:00 Europe/Berlin");
+    assert!(table.contains("\"0 3 * * 1\"\ntime-zone = \"Europe/Berlin\"\n"), "{table:?}");
+    let table = job("OnCalendar=daily UTC");
+    assert!(table.contains("\"0 0 * * *\"\ntime-zone = \"UTC\"\n"), "{table:?}");
 
     for event in ["Sun *-*-1..7 3:00", "*:*:30", "2030-01-01", "*-*~01", "25:00"] {
         let text = job(&format!("OnCalendar={event}"));

@@ -364,7 +364,9 @@ mod tests {
     fn marks_differ_and_are_inherited() {
         let marks: BTreeSet<u64> = ["a", "b", "web", "web.1", "x".repeat(200).as_str()].map(mark::of_unit).into();
         assert_eq!(marks.len(), 5);
-        assert!(marks.iter().all(|mark| *mark >= 1 << 62 && *mark < 1 << 63));
+        for mark in &marks {
+            assert!((1_u64 << 62..1_u64 << 63).contains(mark), "{mark:#x}");
+        }
 
         for unit_limits in
             [&[][..], &[(libc::RLIMIT_RTTIME, 1, 1)], &[(libc::RLIMIT_RTTIME, 1, 1), (libc::RLIMIT_RSS, 1, 1)]]

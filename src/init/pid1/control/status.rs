@@ -272,6 +272,7 @@ mod tests {
         let now = clock::time();
         let earlier = wall_clock_millis(Time::from_nanos(now.nanos() - 5_000_000_000));
         // A second of tolerance: the thread may be held up between the two clocks.
-        assert!((4_000..6_000).contains(&(wall_clock_millis(now) - earlier)));
+        let elapsed_millis = wall_clock_millis(now) - earlier;
+        assert!((4_000..6_000).contains(&elapsed_millis), "{elapsed_millis:?}");
     }
 }

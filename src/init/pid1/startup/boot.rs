@@ -297,7 +297,8 @@ mod tests {
                 assert!(mounted.contains(point), "{point} in {mounted:?}");
             }
             assert_eq!(gethostname().expect("known"), "node7");
-            assert!(fs::read_to_string("/proc/thread-self/net/if_inet6").expect("read").contains(" lo"));
+            let addresses = fs::read_to_string("/proc/thread-self/net/if_inet6").expect("read");
+            assert!(addresses.contains(" lo"), "{addresses:?}");
             assert!(Path::new("/dev/net/tun").exists());
             assert!(Path::new("/run/cluster-os").is_dir());
             assert_eq!(fs::read_link("/dev/fd").expect("a link"), Path::new("/proc/self/fd"));

@@ -80,7 +80,8 @@ mod tests {
 
     #[test]
     fn a_process_has_files_and_tasks() {
-        assert!(read_text("/proc/self/stat").is_some_and(|stat| stat.contains(") ")));
+        let own_stat = read_text("/proc/self/stat");
+        assert!(own_stat.as_ref().is_some_and(|stat| stat.contains(") ")), "{own_stat:?}");
         assert!(!subdirectories("/proc/self/task").is_empty());
         assert_eq!((read_text("/proc/0/stat"), subdirectories("/proc/0/task")), (None, Vec::new()));
     }

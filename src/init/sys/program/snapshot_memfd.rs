@@ -526,10 +526,12 @@ mod tests {
         let mapped = || std::fs::read_to_string("/proc/self/maps").unwrap().matches("memfd:clusteros-init").count();
         let before = mapped();
         let stores: Vec<SnapshotFile> = (0..50).map(|_| SnapshotFile::new().unwrap()).collect();
-        assert!(mapped() >= before + 50);
+        let with_stores = mapped();
+        assert!(with_stores >= before + 50, "{with_stores:?}");
         drop(stores);
         // Other tests create stores at the same time.
-        assert!(mapped() < before + 25);
+        let after_drop = mapped();
+        assert!(after_drop < before + 25, "{after_drop:?}");
     }
 
     #[test]

@@ -268,6 +268,7 @@ mod tests {
             node_name: Some("node1".into()),
             ..facts(true)
         };
+
         assert_eq!(
             lines(&plan(&facts)),
             [
@@ -322,7 +323,8 @@ mod tests {
     #[test]
     fn a_container_mounts_nothing_over_existing_mounts() {
         let facts = Facts { mounted: set(&["/", "/run/secrets"]), ..facts(false) };
-        assert!(lines(&plan(&facts)).iter().all(|line| !line.contains(" /run ")));
+        let planned = lines(&plan(&facts));
+        assert!(planned.iter().all(|line| !line.contains(" /run ")), "{planned:?}");
     }
 
     #[test]

@@ -165,8 +165,10 @@ mod tests {
         assert_eq!(goal(HALT), SignalAction::Shutdown(Goal::Halt));
         assert_eq!(goal(POWER_OFF), SignalAction::Shutdown(Goal::PowerOff));
         assert_eq!(goal(REBOOT), SignalAction::Shutdown(Goal::Reboot));
-        assert!(matches!(goal(libc::SIGTERM), SignalAction::Ignore(_)));
-        assert!(matches!(goal(libc::SIGQUIT), SignalAction::Ignore(_)));
+        let on_term = goal(libc::SIGTERM);
+        assert!(matches!(on_term, SignalAction::Ignore(_)), "{on_term:?}");
+        let on_quit = goal(libc::SIGQUIT);
+        assert!(matches!(on_quit, SignalAction::Ignore(_)), "{on_quit:?}");
     }
 
     #[test]

@@ -240,7 +240,7 @@ mod tests {
 
     #[test]
     fn mistakes_name_the_field() {
-        for (text, cause) in [
+        let cases = [
             ("", "\"\" is not a time"),
             ("daily", "\"daily\" is not a time"),
             ("@reboot", "@reboot is not a time"),
@@ -262,7 +262,9 @@ mod tests {
             ("every 0s", "\"every 0s\" has no duration of seconds"),
             ("every 1500ms", "\"every 1500ms\" has no duration of seconds"),
             ("every day", "\"every day\" has no duration of seconds"),
-        ] {
+        ];
+
+        for (text, cause) in cases {
             assert_eq!(Schedule::parse(text).expect_err(text).0, cause, "{text}");
         }
     }

@@ -132,7 +132,7 @@ mod tests {
 
     #[test]
     fn what_programs_send() {
-        for (message, expected) in [
+        let cases = [
             // glibc, musl, busybox and util-linux.
             ("<30>Dec 23 03:17:03 sshd[42]: Accepted key", "sshd[42]: Accepted key\n"),
             ("<13>Dec  3 03:17:03 root: hello\n", "root: hello\n"),
@@ -148,7 +148,9 @@ mod tests {
             ("<13>Dec 23 03:17:03 a: two\nlines\r\n", "a: two lines\n"),
             ("<1234>x", "<1234>x\n"),
             ("<>x", "<>x\n"),
-        ] {
+        ];
+
+        for (message, expected) in cases {
             assert_eq!(line(message.as_bytes()), expected, "{message:?}");
         }
     }

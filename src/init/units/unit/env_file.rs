@@ -472,7 +472,7 @@ mod tests {
 
     #[test]
     fn what_is_wrong_with_a_line() {
-        for (line, cause) in [
+        let cases = [
             ("=1", ErrorKind::NotAnAssignment),
             ("A B=1", ErrorKind::NotAnAssignment),
             ("-Xms1g", ErrorKind::NotAnAssignment),
@@ -489,7 +489,9 @@ mod tests {
             ("A='\0'", ErrorKind::NulByte),
             ("A=-a \\", ErrorKind::LineContinuation),
             ("A=\\", ErrorKind::LineContinuation),
-        ] {
+        ];
+
+        for (line, cause) in cases {
             let read = read(line);
             assert_eq!(read.first(), Some(&Err(ParseError { line: 1, cause })), "{line:?}");
         }

@@ -62,7 +62,7 @@ mod tests {
     fn one_nonzero_byte_in_a_sample_makes_a_disk_not_empty() {
         let with_byte = |size: u64, at: u64| {
             examine(size, |offset, length| {
-                assert!(offset + length as u64 <= size);
+                assert!(offset + length as u64 <= size, "{offset} + {length} > {size}");
                 let mut bytes = vec![0; length];
                 if let Some(byte) = at.checked_sub(offset).and_then(|index| bytes.get_mut(index as usize)) {
                     *byte = 1;

@@ -283,7 +283,8 @@ mod tests {
     fn each_failed_member_is_tried_equally_often() {
         let mut serf = serf(&["a", "b", "c"]);
         ["a", "b", "c"].iter().for_each(|name| lost(&mut serf, 0, name));
-        assert!(serf.deadline().is_some_and(|due| due <= at(15_000)));
+        let deadline = serf.deadline();
+        assert!(deadline.is_some_and(|due| due <= at(15_000)), "{deadline:?}");
 
         let mut tried = BTreeMap::<String, usize>::new();
         for output in run(&mut serf, 30_000 * 300) {

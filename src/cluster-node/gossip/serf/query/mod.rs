@@ -263,7 +263,8 @@ mod tests {
         let ack = Output::Reply { key: 1, reply: Reply::Ack("me".into()) };
         assert!(outputs.contains(&ack), "{outputs:?}");
         assert!(
-            matches!(outputs.last(), Some(Output::Event(Event::Query { ltime: 1, until, .. })) if *until == at(3200))
+            matches!(outputs.last(), Some(Output::Event(Event::Query { ltime: 1, until, .. })) if *until == at(3200)),
+            "{outputs:?}"
         );
     }
 

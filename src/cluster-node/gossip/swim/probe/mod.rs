@@ -379,7 +379,8 @@ mod tests {
 
         let target = ["b", "c", "d"].into_iter().find(|name| address_of(name) == to).expect("one of them");
         assert_eq!(fixture.state(target), Some((State::Suspect, 1)));
-        assert!(fixture.sent().iter().any(|(_, messages)| messages.contains(&suspect(target, 1, "me"))));
+        let sent = fixture.sent();
+        assert!(sent.iter().any(|(_, messages)| messages.contains(&suspect(target, 1, "me"))), "{sent:?}");
         assert_eq!(fixture.swim.health_score(), 1, "one of two nacks did not come");
 
         // A later ack changes nothing.
@@ -417,7 +418,7 @@ mod tests {
 
         until_ping(&mut fixture);
         let (asked, stream) = indirect(&mut fixture);
-        assert!(matches!(&asked[..], [(_, ping)] if !ping.nack));
+        assert!(matches!(&asked[..], [(_, ping)] if !ping.nack), "{asked:?}");
         assert_eq!(stream, None);
 
         fixture.now += millis(500);

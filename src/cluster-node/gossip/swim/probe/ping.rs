@@ -189,13 +189,15 @@ mod tests {
         let mut fixture = Fixture::among(&["b"]);
         fixture.receive(Message::Alive(alive("d", 1)));
         fixture.receive(Message::Ping(Ping { seq: 1, node: "me".into(), source: source("b") }));
-        assert!(matches!(&fixture.sent()[0].1[..], [Message::Ack(_), Message::Alive(_)]));
+        let sent = fixture.sent();
+        assert!(matches!(&sent[0].1[..], [Message::Ack(_), Message::Alive(_)]), "{sent:?}");
 
         // An unknown sender, and one that claims to be b.
         let elsewhere = PingSource { port: 1, ..source("b").expect("some") };
         for source in [None, source("x"), Some(elsewhere)] {
             fixture.receive(Message::Ping(Ping { seq: 1, node: "me".into(), source }));
-            assert!(matches!(&fixture.sent()[0].1[..], [Message::Ack(_)]));
+            let sent = fixture.sent();
+            assert!(matches!(&sent[0].1[..], [Message::Ack(_)]), "{sent:?}");
         }
 
         assert_eq!(fixture.swim.queue.len(), 1);

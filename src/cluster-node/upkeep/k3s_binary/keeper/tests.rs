@@ -96,12 +96,12 @@ fn perform(keeper: &mut Keeper, facts: &mut Facts, action: Action, fault: Option
         Action::NoteChecks => keeper.noted(&checks(facts)),
         Action::RepeatChecks => keeper.checked(&checks(facts), facts.elapsed),
         Action::GoBack(previous) => {
-            assert!(previous.is_none_or(|binary| facts.stored.contains(&binary)));
+            assert!(previous.is_none_or(|binary| facts.stored.contains(&binary)), "{previous:?}");
             facts.selected = previous;
             facts.must_restart = true;
         }
         Action::Select(binary) => {
-            assert!(facts.stored.contains(&binary));
+            assert!(facts.stored.contains(&binary), "{binary:?}");
             facts.selected = Some(binary);
             facts.has_program = true;
             facts.must_restart = true;

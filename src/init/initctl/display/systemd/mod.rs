@@ -267,7 +267,7 @@ mod tests {
 
     #[test]
     fn every_state_maps_to_systemd_states_and_codes() {
-        for (state, why, active, sub, codes) in [
+        let cases = [
             ("up", None, "active", "running", (0, 1, 0)),
             ("done", None, "active", "exited", (0, 1, 0)),
             ("waiting", Some("waiting for db"), "activating", "start", (3, 1, 3)),
@@ -282,7 +282,9 @@ mod tests {
             ("failed", None, "failed", "failed", (3, 0, 3)),
             ("off", None, "inactive", "dead", (3, 1, 3)),
             ("skipped", Some("NODE_K3S_ENABLED is not set"), "inactive", "dead", (3, 1, 3)),
-        ] {
+        ];
+
+        for (state, why, active, sub, codes) in cases {
             let unit = unit(state, why);
             assert_eq!(systemd_state(&unit), SystemdState { active, sub }, "{state} {why:?}");
             let some = [Some(&unit)];

@@ -56,6 +56,6 @@ mod tests {
         let backoff = Backoff::default();
         assert_eq!(backoff.delay(3, 1, "k3s"), backoff.delay(3, 1, "k3s"));
         let distinct: std::collections::BTreeSet<_> = (0..50).map(|seed| backoff.delay(3, seed, "k3s")).collect();
-        assert!(distinct.len() > 40);
+        assert!(distinct.len() > 40, "{}", distinct.len());
     }
 }

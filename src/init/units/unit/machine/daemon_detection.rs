@@ -258,7 +258,8 @@ mod tests {
         }
         assert_eq!(advice(&["php-fpm8.2"]), "\"php-fpm\", \"-F\"");
         assert_eq!(advice(&["apache2"]), "\"apache2ctl\", \"-D\", \"FOREGROUND\"");
-        assert!(advice(&["python3", "/run/d.py"]).contains("--foreground"));
+        let for_script = advice(&["python3", "/run/d.py"]);
+        assert!(for_script.contains("--foreground"), "{for_script:?}");
         assert!(FOREGROUND_OPTIONS.is_sorted_by_key(|(name, _)| *name));
     }
 }

@@ -115,7 +115,7 @@ mod tests {
 
         for time in 0..10_000 {
             failures.count(at(time), &rule);
-            assert!(failures.0.len() <= 3);
+            assert!(failures.0.len() <= 3, "{}", failures.0.len());
         }
 
         failures.forget();
