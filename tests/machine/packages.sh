@@ -47,7 +47,11 @@ grep -qE '^(libc6-dev|# unknown: .* glibc )' "$made.packages" ||
 
 outdated() { APPLIANCE_OFFLINE=yes "$repo/images/appliance/outdated" "$@" 2>&1 || echo "exit $?"; }
 # Gives `outdated` the image's list, with older versions of libc6 and of the kernel.
-said=$(sed -E 's/^(libc6\t)[^\t]*/\12.41-1/; s/^linux-image-[^-]*(-[^\t]*\t)[^\t]*/linux-image-6.12.1+deb13\16.12.1-1/' "$made.packages" | outdated -)
+# Its first two columns are a package's name and version. The kernel has its version in the name, too.
+said=$(awk -F '\t' -v OFS='\t' '
+    $1 == "libc6" { $2 = "2.41-1" }
+    sub(/^linux-image-[^-]*-/, "linux-image-6.12.1+deb13-", $1) { $2 = "6.12.1-1" }
+    { print }' "$made.packages" | outdated -)
 [[ $said == *'libc6 2.41-1 -> 2.41-'*'amd64 6.12.1-1 -> 6.12.'*'exit 1' && $said != *pci.ids* ]] ||
     fail "outdated says: $said"
 said=$(outdated "$made.cdx.json")

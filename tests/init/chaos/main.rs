@@ -195,7 +195,7 @@ fn stable_descriptors(node: &Node) -> usize {
     counts[counts.len() - 1]
 }
 
-/// Limits PID 1 to `spare` more open files than now; `None` restores the old limit.
+/// Limits PID 1 to `spare` more open files than now; `None` sets the usual limit of 1024.
 #[track_caller]
 fn limit_descriptors(node: &Node, spare: Option<usize>) {
     let limit = spare.map_or("1024".to_owned(), |spare| (descriptors(node) + spare).to_string());
@@ -324,6 +324,7 @@ fn check_numbered_lines(node: &Node) -> usize {
             assert_eq!(number, before + 1, "talk{at}, pid {pid}: after line {before}");
             count += 1;
         }
+        assert_ne!(last.len(), 0, "talk{at} has logged no numbered line");
     }
     count
 }

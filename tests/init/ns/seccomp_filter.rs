@@ -39,19 +39,18 @@ const CALLS: [(&str, Errno, &[libc::c_long]); 6] = [
 /// on all processors.
 const KERNELS: [(&str, libc::c_long); 3] = [("4.18", 424), ("5.4", 436), ("5.15", 449)];
 
-/// A command that starts `{}` without these system calls. `copy` is a copy of this program.
+/// A wrapper command that runs the init without these system calls. It ends with a literal `{}`, for which the caller
+/// fills in the init's command line. `copy` is a copy of this test program.
 pub fn refusing(calls: &str, copy: &Path) -> String {
-    format!(
-        "sh -c 'REFUSED={calls} BEHIND=\"$*\" exec {} --exact seccomp_filter::refuse --ignored --nocapture' sh {{}}",
-        copy.display()
-    )
+    let install_filter = format!("{} --exact seccomp_filter::refuse --ignored --nocapture", copy.display());
+    format!("sh -c 'REFUSED={calls} WRAPPED=\"$*\" exec {install_filter}' sh {{}}")
 }
 
-/// Not a test: installs the filter and executes the program in `BEHIND`. Does nothing without that variable.
+/// Not a test: installs the filter and executes the program in `WRAPPED`. Does nothing without that variable.
 #[test]
 #[ignore = "not a test: the entry point of a wrapper that installs a seccomp filter"]
 fn refuse() {
-    let (Ok(argv), Ok(refused)) = (std::env::var("BEHIND"), std::env::var("REFUSED")) else { return };
+    let (Ok(argv), Ok(refused)) = (std::env::var("WRAPPED"), std::env::var("REFUSED")) else { return };
     let (errno, calls) = match KERNELS.iter().find(|(version, _)| *version == refused) {
         Some((_, first_missing)) => (Errno::ENOSYS, (*first_missing..512).collect()),
         None => {
@@ -65,6 +64,6 @@ fn refuse() {
     }
 
     let mut argv = argv.split(' ');
-    let error = Command::new(argv.next().expect("a program")).args(argv).env_remove("BEHIND").exec();
+    let error = Command::new(argv.next().expect("a program")).args(argv).env_remove("WRAPPED").exec();
     panic!("{error}");
 }

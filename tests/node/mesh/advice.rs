@@ -104,8 +104,9 @@ fn a_node_that_its_peer_keeps_declaring_failed_fails_the_check() {
     cluster[2].agent.end();
     drop_input(&cluster[2], "meta l4proto { tcp, udp } th dport 7946");
 
-    // Node 2 receives no refutation by UDP. After one late ack it would therefore declare its own peer failed, and that
-    // is only a warning. With the profile `wan` it merely suspects the peer until the next join.
+    // The test needs node 1 to declare node 2 failed, and not the reverse, for which node 2 would only warn. Node 2
+    // receives no refutation by UDP, so one late ack could make it declare node 1 failed. With the profile `wan` it
+    // merely suspects node 1 until the next join.
     let path = cluster[2].node.root.join("run/cluster-os/serf.json");
     let mut settings: serde_json::Value = serde_json::from_slice(&fs::read(&path).expect("serf.json")).expect("JSON");
     settings["profile"] = "wan".into();

@@ -69,14 +69,17 @@ fn lock_out_others(paths: &Paths) -> Result<Option<File>, Failure> {
     Ok(Some(file))
 }
 
-/// Restarts the unit wg0 if the existing interface has another name, identity or address than this node now needs. Only
-/// that unit checks a new subnet against the host's networks. Otherwise a restart of the node's service does not
-/// restart wg0, so that an upgrade keeps the tunnels. The main loop applies all other settings itself.
+/// Restarts the unit wg0 where that is needed. A restart of the node's service leaves that unit running, so that an
+/// upgrade keeps the tunnels.
+///
+/// If the interface's name or the node's identity has changed, this first deletes the former interface. A new address
+/// also needs the restart, because only that unit checks a subnet against the host's networks. The main loop applies
+/// all other settings itself.
 fn replace_former_interface(paths: &Paths, node: &Node) {
     let Ok(Some(Document { own: last, .. })) = Document::read(paths) else { return };
-    let is_former = wg::down_former(&Settings::of(node), &last.interface, &last.node_id);
+    let has_deleted_interface = wg::down_former(&Settings::of(node), &last.interface, &last.node_id);
     let has_other_address = last.address != node.address || last.ula != node.ula();
-    if (is_former || has_other_address)
+    if (has_deleted_interface || has_other_address)
         && let Err(cause) = supervisor::restart("wg0")
     {
         warn!("unable to replace {}: {cause}; run 'initctl restart wg0'", last.interface);

@@ -35,7 +35,7 @@ pub enum Awaiting {
         /// The part of the reply that has arrived.
         reply: Incoming<Reply>,
     },
-    /// The response of a client to a direct request.
+    /// The response of a local RPC client, to which this node has passed the other node's request (see `direct`).
     Client,
     /// Nothing. The connection is closed once its output is written.
     Nothing,

@@ -190,9 +190,11 @@ impl<'a> PendingRequests<'a> {
             return Ok(());
         }
         match print(&done) {
-            // The reader has closed the pipe: continue, since the outcome of the other requests still counts.
-            Err(error) if error.code != OK => Err(error.with_hint("it was done")),
-            _ => Ok(()),
+            Ok(()) => Ok(()),
+            // An error with the code OK means that the reader has closed the pipe. The command continues, since the
+            // outcome of the other requests still counts.
+            Err(error) if error.code == OK => Ok(()),
+            Err(error) => Err(error.with_hint("it was done")),
         }
     }
 

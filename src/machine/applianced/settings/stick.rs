@@ -22,20 +22,22 @@ pub fn use_up_erase(paths: &Paths, device: &Path) -> io::Result<()> {
     let lock = Lock::take(paths)?;
     let mut state = lock.load()?;
 
-    let stored = Partition::open(&lock, device).ok().and_then(|partition| partition.node_yaml().content.ok());
-    let Some(stored) = stored else {
+    let former = Partition::open(&lock, device).ok().and_then(|partition| partition.node_yaml().content.ok());
+    let Some(former) = former else {
         // A machine with a damaged partition runs on its last good file, and can still be installed by command.
         return match NodeYaml::parse(state.wanted()).config.install {
             Some(Permission::Erase) => Err(io::Error::other("its node.yaml cannot be read")),
             Some(Permission::IfEmpty) | None => Ok(()),
         };
     };
-    let Some(content) = stick::without_erase(&stored).map_err(io::Error::other)?.map(Zeroizing::new) else {
+    let Some(content) = stick::without_erase(&former).map_err(io::Error::other)?.map(Zeroizing::new) else {
         return Ok(());
     };
     Partition::open_writable(&lock, device)?.store(&content)?;
 
-    if *stored == state.confirmed() && state.deadline().is_none() {
+    // If the former file was the confirmed one, the new file takes its place. Recording that would end a trial.
+    let is_on_trial = state.deadline().is_some();
+    if *former == state.confirmed() && !is_on_trial {
         rollback::replace_last_good(paths, &content);
         state.stored(&content);
         lock.publish(paths, &state)?;

@@ -283,7 +283,7 @@ impl UnitRuntime {
         match &self.state {
             State::Starting { .. } | State::Up { .. } | State::Done => self.stale,
             State::Stopping(Stop { after_stop, .. }) | State::Stuck { after_stop, .. } => {
-                self.stale || after_stop.as_ref().is_some_and(AfterStop::failed)
+                self.stale || after_stop.as_ref().is_some_and(AfterStop::is_retry_or_failure)
             }
             State::Off | State::Skipped(_) | State::Waiting | State::Backoff { .. } | State::Failed(_) => false,
         }

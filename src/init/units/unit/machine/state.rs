@@ -74,9 +74,9 @@ pub(crate) struct AfterStop {
 }
 
 impl AfterStop {
-    /// Whether the unit starts again or enters `failed` after the stop. A start request overrides both, and restarts
-    /// the unit at once.
-    pub fn failed(&self) -> bool {
+    /// True unless the unit enters `done` after the stop. That is, it is either retried or enters `failed`. A start
+    /// request overrides both, and restarts the unit at once.
+    pub fn is_retry_or_failure(&self) -> bool {
         self.policy != Policy::Done
     }
 }
