@@ -98,8 +98,9 @@ pub struct Outage {
 }
 
 impl Outage {
-    /// Records the result of a request. Returns whether the node should look for another server.
-    pub fn is_long(&mut self, has_reached: bool, now: Time) -> bool {
+    /// Records the result of a request. Returns whether the outage has lasted so long that the node should look for
+    /// another server.
+    pub fn record(&mut self, has_reached: bool, now: Time) -> bool {
         if has_reached {
             self.since = None;
             return false;
@@ -197,7 +198,7 @@ mod tests {
     fn an_outage_is_long_after_two_minutes_without_an_answer() {
         let mut outage = Outage::default();
         let results = [(false, 0), (false, 119), (true, 120), (false, 130), (false, 249), (false, 250)];
-        let verdicts = results.map(|(has_reached, secs)| outage.is_long(has_reached, Time::from_secs(secs)));
+        let verdicts = results.map(|(has_reached, secs)| outage.record(has_reached, Time::from_secs(secs)));
         assert_eq!(verdicts, [false, false, false, false, false, true]);
     }
 

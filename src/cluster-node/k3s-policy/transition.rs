@@ -233,12 +233,12 @@ fn refuse_option(change: &Transition, key: &'static str, option: &str, cause: &s
 }
 
 fn judge_version(change: &Transition, old: Version, new: Version) -> Result<(), Objection> {
-    let name = format!("{VERSION_OVERRIDE}{}", new.minor);
-    if new.minor == old.minor || change.ignored.contains(&name) {
+    let override_name = format!("{VERSION_OVERRIDE}{}", new.minor);
+    if new.minor == old.minor || change.ignored.contains(&override_name) {
         return Ok(());
     }
 
-    let text = |cause: &str, remedy: &str| format!("k3s {new} {cause}; {remedy}, or add {name} to k3s.ignore");
+    let text = |cause: &str, remedy: &str| format!("k3s {new} {cause}; {remedy}, or add {override_name} to k3s.ignore");
     let refusal = |key: &'static str, cause: &str, remedy: &str| Refusal { key, message: text(cause, remedy) };
     let skip = format!("skips a minor version, because this node last ran {old}");
     let skips_minor = |remedy: &str| refusal("k3s-skips-a-minor-version-because-this-node-last-ran", &skip, remedy);

@@ -201,6 +201,7 @@ fn takes_port(service: &Service, own: &OwnPort, nodes: &[Node], members: &Member
     // own, on which any port is free.
     let ingress = &status.load_balancer.ingress;
     let mut given = ingress.iter().map(|it| &it.ip).chain(&spec.external_ips);
+    // A LoadBalancer that has no address yet counts, because ServiceLB gives it those of the nodes.
     let is_on_nodes =
         (spec.kind == "LoadBalancer" && ingress.is_empty()) || given.any(|ip| addresses().any(|it| it == ip));
 
@@ -240,7 +241,7 @@ fn is_strict(budget: &Budget, pods: &[Pod]) -> bool {
     let expected = budget.status.expected_pods.saturating_sub(surplus);
 
     let needs_every_pod = expected > 0 && budget.status.desired_healthy >= expected;
-    needs_every_pod && live.into_iter().any(is_plain)
+    needs_every_pod && live.into_iter().any(is_without_operator)
 }
 
 fn covers(budget: &Budget, pod: &Pod) -> bool {
@@ -249,7 +250,7 @@ fn covers(budget: &Budget, pod: &Pod) -> bool {
 }
 
 /// Whether `pod` has no controller, or is a replica of a Deployment or a StatefulSet.
-fn is_plain(pod: &Pod) -> bool {
+fn is_without_operator(pod: &Pod) -> bool {
     pod.controller().is_none() || ["ReplicaSet", "StatefulSet"].iter().any(|kind| pod.is_controlled_by(kind))
 }
 

@@ -45,7 +45,7 @@ pub(super) fn store(paths: &Paths, address: Option<IpAddr>) {
 pub fn follow(watch: &mut LanWatch, paths: &Paths, config: &Config, subnet: Subnet, checks: RunChecks) {
     let Some(started) = started_with(paths) else { return };
     let address = if host_address::has_fixed_address(config, subnet) {
-        // Only a DNS name can lead to another address later.
+        // A fixed address can change only if it is configured as a DNS name, which may resolve to another one later.
         if config.discovery.advertised_name().is_some() { config.discovery.advertised_address() } else { None }
     } else {
         // A host that has lost its DHCP lease has only IPv6 until the next lease. That is no reason to restart k3s.

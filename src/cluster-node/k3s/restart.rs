@@ -89,7 +89,8 @@ pub(crate) fn advance(paths: &Paths, config: &Config, checks: RunChecks) -> Opti
         awaited.is_empty()
     });
 
-    if !awaited.contains(&Check::NewPod) || trial.is_none() {
+    let needs_test_pod = awaited.contains(&Check::NewPod) && trial.is_some();
+    if !needs_test_pod {
         trial_checks::end(paths);
     }
 

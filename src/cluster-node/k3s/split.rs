@@ -43,14 +43,14 @@ fn own_authority(paths: &Paths) -> Option<Authority> {
 /// whose k3s `is_up` is asked.
 pub(crate) fn foreign_servers(paths: &Paths, living: &[Ipv4Addr], is_up: impl Fn(Ipv4Addr) -> bool) -> Vec<Ipv4Addr> {
     let own = own_authority(paths);
-    let is_bound = has_data(paths) && own.is_some();
-    if living.len() < 2 && !is_bound {
+    let has_own_cluster = has_data(paths) && own.is_some();
+    if living.len() < 2 && !has_own_cluster {
         return Vec::new();
     }
 
     let answers: Vec<_> =
         living.iter().map(|&server| (server, if is_up(server) { ask(server) } else { None })).collect();
-    split::foreign_servers(own.as_ref(), is_bound, &answers)
+    split::foreign_servers(own.as_ref(), has_own_cluster, &answers)
 }
 
 /// The last answer of each other living server.

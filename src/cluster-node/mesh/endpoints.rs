@@ -171,7 +171,7 @@ impl EndpointSelector {
         }
     }
 
-    /// The endpoint at which `peer` answered a probe. It is returned once, and the next attempt begins with it.
+    /// The endpoint at which the peer answered a probe. It is returned once, and the next attempt begins with it.
     pub(super) fn take_answer(&mut self, key: &WgKey, now: UnixTime) -> Option<SocketAddr> {
         let state = self.0.get_mut(key)?;
         let endpoint = state.answered.take()?;
@@ -263,6 +263,7 @@ impl EndpointSelector {
 
         let current_index = endpoints.iter().position(|endpoint| Some(*endpoint) == peer.endpoint);
         let duration = if state.attempts < MAX_FAST_ATTEMPTS { ATTEMPT } else { SLOW_ATTEMPT };
+        // `None` means that the attempts begin again with the first endpoint.
         let next = match (state.since, current_index) {
             (Some(since), Some(_)) if now.abs_diff(since) < duration => return None,
             (Some(_), Some(index)) => {
@@ -275,7 +276,7 @@ impl EndpointSelector {
 
         state.since = Some(now);
         state.probe_due = endpoints.len() > 1;
-        // After the last endpoint the attempts start over. An endpoint that the device has already is not set again.
+        // An endpoint that the device has already is not set again.
         let chosen = next.or(endpoints.first()).copied();
         if chosen == peer.endpoint { None } else { chosen }
     }

@@ -38,7 +38,8 @@ pub(super) fn failure(cron: &Workload, jobs: &[Job]) -> Option<Cause> {
     }
 
     let name = &job.metadata.name;
-    // The logs can be read only if Kubernetes has kept the failed pods, which it does in this case.
+    // The logs can be read only if Kubernetes has kept the failed pods. It keeps them if the Job has used up its
+    // retries, and has made a new pod for each.
     let has_pods = outcome.reason == "BackoffLimitExceeded" && template.template.spec.restart_policy == "Never";
     let command = if has_pods { format!("logs -l job-name={name}") } else { format!("describe job {name}") };
     Some(Cause { text: outcome.reason.clone(), command })

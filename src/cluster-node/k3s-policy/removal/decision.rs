@@ -302,7 +302,7 @@ impl View {
             ));
         }
 
-        let foreign = finalizers.iter().find(|name| !is_of_k3s(name))?;
+        let foreign = finalizers.iter().find(|finalizer| !is_of_k3s(finalizer))?;
         Some(format!(
             "the finalizer {foreign} holds the Node {name}; if its controller is gone, type on a server: k3s kubectl \
              patch node {name} --type=merge -p '{{\"metadata\":{{\"finalizers\":null}}}}'"
@@ -325,6 +325,7 @@ impl View {
         let has_node = self.nodes_of(id).next().is_some();
         let is_in_etcd = self.etcd_member(id).is_some();
         let is_up = self.census.host(id).is_some_and(Host::is_up);
+        // A silent node is waited for if gossip or Kubernetes still shows it as up, or if its drain has begun.
         let may_return = node.is_some_and(|node| is_up || node.is_ready || removal.drain.is_some());
 
         match (removal.stage, node) {

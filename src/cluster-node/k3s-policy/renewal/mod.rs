@@ -125,10 +125,10 @@ impl Renewal {
     /// Decides the next step. The caller asks only while k3s is up.
     pub fn step(&mut self, facts: &Facts<'_>, surroundings: &mut impl Surroundings) -> Step {
         let stage = facts.certificates.oldest(facts.now).map_or(Stage::Fresh, |leaf| leaf.validity.stage(facts.now));
-        let attempt = next_attempt(facts);
+        let due_attempt = next_attempt(facts);
         let is_server = facts.role == Role::Server;
         let may_hold_lock = is_server && facts.attempt.is_some() && !self.is_released;
-        if attempt.is_none() && !may_hold_lock {
+        if due_attempt.is_none() && !may_hold_lock {
             return if facts.attempt.is_some() && stage < Stage::Due { Step::Finish } else { Step::Idle };
         }
 
@@ -140,7 +140,7 @@ impl Renewal {
             self.is_released = true;
         }
 
-        let Some(attempt) = attempt else {
+        let Some(attempt) = due_attempt else {
             return match cluster {
                 Ok(_) if stage < Stage::Due => Step::Finish,
                 Ok(_) => Step::Idle,

@@ -75,6 +75,7 @@ pub(super) fn oom_score(checker: &Checker<'_>) -> Finding {
     let settings = format!("{HEADER}version = 3\n\n[plugins.'io.containerd.cri.v1.runtime']\n  {RESTRICT_OOM_SCORE}\n");
 
     let mut fixes = Vec::new();
+    // A template of ours that exists is updated even if k3s needs none: its `imports` would be an error in a newer k3s.
     let needs_template = !includes_drop_ins || containerd.template.is_some();
     if hand_written.is_none() && needs_template && containerd.template.as_ref() != Some(&template) {
         fixes.push(Fix::File { path: TEMPLATE, text: template });

@@ -138,6 +138,7 @@ pub struct Cgroup {
     pub controllers: BTreeSet<String>,
     /// cgroup.subtree_control of the root.
     pub enabled: BTreeSet<String>,
+    /// The number of processes in the root.
     pub processes: usize,
 }
 

@@ -52,8 +52,7 @@ impl Finding {
     }
 }
 
-/// A change of the host or of k3s's configuration that meets a requirement. A file, link or device that exists already
-/// is left as it is.
+/// A change of the host or of k3s's configuration that meets a requirement.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fix {
     /// Creates a character device.
@@ -65,7 +64,7 @@ pub enum Fix {
         /// Its minor number.
         minor: u32,
     },
-    /// Creates a file that every user can read.
+    /// Creates a file that every user can read, or replaces the text of an existing one.
     File {
         /// Its path.
         path: &'static str,

@@ -172,8 +172,8 @@ mod tests {
             assert_todo(&of(number), "kmsg", &["bind /dev/null over /dev/kmsg"]);
         }
 
-        // Without the permission to create devices, a file is created. If that fails, too, /dev/null cannot be bound
-        // over a missing file.
+        // Without the permission to create devices, a file is created. If that fails, too, the last resort is a bind
+        // mount of /dev/null, which needs CAP_SYS_ADMIN.
         let mut facts = of(libc::ENOENT);
         drop_capability(&mut facts, MKNOD);
         assert_todo(&facts, "kmsg", &["write /dev/kmsg"]);

@@ -31,6 +31,7 @@ pub struct Inputs<'a> {
     pub ranges: Ranges,
     /// The path of the token.
     pub token_file: &'a str,
+    /// The settings that the checks of the host have added.
     pub arguments: &'a [(&'static str, String)],
     /// The operator's additions.
     pub extra: &'a ExtraConfig,

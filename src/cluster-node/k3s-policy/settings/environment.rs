@@ -29,7 +29,7 @@ const K3S_VARIABLES: &[&str] = &[
     "K3S_VPN_AUTH_FILE",
 ];
 
-/// Secrets that only the agent needs.
+/// Secrets that only node-agent needs.
 const SECRET_VARIABLES: &[&str] = &["CLUSTER_AUTH_KEY", "NODE_ALERT_URL", "NODE_ALERT_HEARTBEAT"];
 
 /// The directories where k3s looks for iptables, modprobe and mount.

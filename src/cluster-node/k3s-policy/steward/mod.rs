@@ -133,6 +133,8 @@ impl Steward {
             }
 
             let is_lost = node.mesh_address().is_some_and(|address| self.lost.contains_key(address));
+            // A node that this server has never seen alive has no time of loss, so the last change of the members
+            // stands in for it.
             let is_dead = is_lost || (node.has_address_in(&view.away) && since_change < DEFAULT_TOLERATION);
             if !is_dead || !may_replace_pods {
                 continue;

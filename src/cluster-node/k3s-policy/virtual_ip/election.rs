@@ -126,7 +126,8 @@ impl Election {
             Some(at) if now >= at + ANNOUNCE_INTERVAL => [self.hold(now), vec![Action::Send(Intent::Check)]].concat(),
             Some(_) => Vec::new(),
             None if abstains || self.holder.is_some() => Vec::new(),
-            // While a foreign host has the address, bids are rare, and only check whether it is still there.
+            // While a foreign host has the address, a bid only checks whether it is still there. So the next one waits
+            // until `expire` has cleared `last_bid`.
             None if self.foreign().is_some() && self.last_bid.is_some() => Vec::new(),
             None if self.unopposed_bids >= BIDS => self.take(now),
             None => {

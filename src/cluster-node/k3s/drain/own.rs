@@ -50,6 +50,7 @@ pub fn drain(paths: &Paths, config: &Config) -> Result<(), Failure> {
         && outcome.error.is_none()
         && !outcome.is_alone
     {
+        // The withdrawal gets the rest of the drain's time, and at least its own timeout.
         let time = budget.drain().max(started.elapsed() + budget.withdrawal());
         farewell.withdraw_before_stop(started + time.min(budget.api()));
     }

@@ -47,6 +47,7 @@ pub(crate) fn peer_members(paths: &Paths, server: Ipv4Addr) -> Option<Members> {
 
 /// The members of etcd, each with whether it is up. The list is empty if k3s manages no etcd.
 pub(crate) fn probe_members(paths: &Paths, config: &Config, own: Ipv4Addr) -> Option<Vec<EtcdMember>> {
+    // The servers to ask for the list: a server that runs no etcd itself asks the others.
     let servers = if config.k3s.server.get("disable-etcd").is_some_and(|value| value != false) {
         present_view(paths).ok()?.servers.iter().map(|server| server.address).collect()
     } else if has_etcd(paths) && paths.resolve(Path::new(ETCD_TLS_DIR)).exists() {

@@ -186,8 +186,8 @@ impl Unit<'_> {
             Err(cause) => {
                 warn!("unable to reset etcd: {cause}");
                 intent.failures.push(cause.to_string());
-                // Preparing for a snapshot removes the copy of etcd, and makes no new one. That comes first: on a full
-                // disk the intent could otherwise not be written.
+                // Frees space before the intent is written, since the disk may be full. With `Source::Snapshot`,
+                // `prepare_reset` removes the copy of etcd, and makes no new one.
                 drop(data.prepare_reset(Source::Snapshot));
                 store(&self.paths.k3s_restore(), &intent)
             }

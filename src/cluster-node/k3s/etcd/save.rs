@@ -59,7 +59,7 @@ pub fn save(paths: &Paths, file: Option<&Path>) -> Result<(), Failure> {
     if is_stdout { Ok(()) } else { print_text(&format!("{}\n", file.unwrap_or(&saved).display())) }
 }
 
-/// Whether a backup of this node has a snapshot of etcd.
+/// Whether a backup of this node is to include a snapshot of etcd.
 pub fn is_saved(paths: &Paths) -> bool {
     crate::address_change::has_etcd(paths) && super::state::server(paths, "").is_ok()
 }
@@ -134,7 +134,8 @@ fn run_k3s(paths: &Paths, config: &Config, binary: &Path) -> base::Result<PathBu
     let name = format!("saved-{}-{}", clock::unix_time().secs(), std::process::id());
     let mut command = Command::new(binary);
     command.args(["etcd-snapshot", "save", "--name", &name]);
-    // Later versions read config.yaml, and refuse an option that is given under both of its names.
+    // Only k3s up to 1.21 gets `--dir`. Later versions read `etcd-snapshot-dir` from config.yaml, and refuse an option
+    // that is given under both of its names.
     if subprocess::version(binary).is_some_and(|version| version.minor <= 21) {
         command.arg("--dir").arg(&directory);
     }

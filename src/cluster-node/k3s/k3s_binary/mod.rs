@@ -122,6 +122,7 @@ pub fn supply(paths: &Paths) -> Supply {
 
 /// Whether the owner has confirmed the request, here or on another machine.
 fn is_confirmed(paths: &Paths, request: Request) -> bool {
+    // A cluster.yaml that is on trial counts, unless that trial still waits for the owner's confirmation.
     let layer = config_state::peek(paths).ok().and_then(|state| match state.shared_trial() {
         Some(trial) if trial.proof != Proof::Owner => Some(trial.layer.clone()),
         _ => state.shared().cloned(),
@@ -194,7 +195,8 @@ pub fn fetch(paths: &Paths, run_checks: RunChecks, ask: AskMembers) -> Result<()
         let facts = host.facts(document.as_ref());
         host.choose_release(&mut keeper, &facts);
 
-        let waits_for_mesh = if facts.stored.is_empty() { false } else { !host.serve(document.as_ref())? };
+        let is_serving = !facts.stored.is_empty() && host.serve(document.as_ref())?;
+        let waits_for_mesh = !facts.stored.is_empty() && !is_serving;
         let action = match keeper.next(&facts) {
             Action::Wait(pause) if waits_for_mesh => Action::Wait(pause.min(MESH_POLL_INTERVAL)),
             Action::Exit if host.chooser.is_some() => Action::Wait(MESH_POLL_INTERVAL),

@@ -66,8 +66,8 @@ pub(super) fn start(paths: &Paths, plan: &Plan, binary: &Path, facts: &Facts) ->
         );
     }
     if !facts.password.exists {
-        // k3s would make a password itself, but sends it before it is on the disk. If this write fails, k3s still does
-        // so.
+        // k3s would make a password itself, but sends it before it is on the disk. If this write fails, k3s makes one
+        // after all.
         drop(registration::write_password(paths));
     }
 

@@ -133,7 +133,7 @@ pub(super) fn wait_for(server: Ipv4Addr) {
     let until = Instant::now() + SERVER_START_TIMEOUT;
     let mut logged = false;
     while Instant::now() < until {
-        // If something else than k3s has the port, k3s itself reports that.
+        // `Error::Other` ends the wait, too: another program may have the port, and the joining k3s reports that.
         if matches!(split::request(server), Ok(_) | Err(api::Error::Other(_))) {
             return;
         }

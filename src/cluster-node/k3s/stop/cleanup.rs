@@ -58,7 +58,8 @@ pub fn down(host: &Host) -> Result<(), Failure> {
     });
 
     exit_if_cleanup_hangs();
-    // After the containers, only sandboxes are left, which have no data. Pods of another runtime get TERM first.
+    // If k3s's containerd has run the pods, only their sandboxes are left, which have no data and need no grace. If it
+    // knows of no pod, another runtime may run them, and they get time to exit after TERM.
     let grace = if running.is_some() { Duration::ZERO } else { time_left().min(MAX_UNKNOWN_GRACE) };
     pods.terminate(grace, &mut not_removed);
     remove_leftovers(paths, &mut not_removed);

@@ -73,9 +73,9 @@ impl Pods {
             info!("killed {} shims of pods", shims.len());
         }
 
-        let own = self.own_cgroups(K3S_OWN_CGROUP, left);
-        kill_all(&own, || alive(&own, &parents()));
-        for cgroup in cgroups.iter().chain(&own) {
+        let of_k3s = self.own_cgroups(K3S_OWN_CGROUP, left);
+        kill_all(&of_k3s, || alive(&of_k3s, &parents()));
+        for cgroup in cgroups.iter().chain(&of_k3s) {
             remove(cgroup, left);
         }
     }

@@ -60,9 +60,8 @@ impl Task for Contact {
         let is_excused = has_reached
             || has_data(paths)
             || !matches!(supervisor::state("k3s"), Some(ActiveState::Active | ActiveState::Activating));
-        if self.outage.is_long(is_excused, clock::uptime())
-            && let Some((gone, other)) = better_server(paths, api.as_ref())
-        {
+        let is_long_outage = self.outage.record(is_excused, clock::uptime());
+        if is_long_outage && let Some((gone, other)) = better_server(paths, api.as_ref()) {
             match supervisor::try_restart("k3s") {
                 Ok(()) => info!("the k3s server at {gone} is gone, and the one at {other} answers: restarting k3s"),
                 Err(cause) => warn!("unable to restart k3s, whose server {gone} is gone: {cause}; restart it by hand"),

@@ -165,8 +165,7 @@ fn sandbox_image(paths: &Paths) -> Option<String> {
     probe::sandbox_image(&fs::read_to_string(paths.resolve(Path::new(probe::CONTAINERD_FILE))).ok()?)
 }
 
-/// What the configuration implies should work in Kubernetes, without an observation; `None` if k3s is off, or has never
-/// run.
+/// What should work in Kubernetes, judging by the configuration alone; `None` if k3s is off, or has never run.
 pub fn implied(paths: &Paths) -> Option<Expectation> {
     let demand = k3s_binary::demand(paths);
     if !demand.is_in_use {
@@ -204,6 +203,7 @@ pub fn expectation(paths: &Paths) -> Option<(Expectation, Observer)> {
             best = Some(latest);
         }
 
+        // An expectation has the probe's image only once the probe runs. Without an image, no probe is awaited.
         let has_probe = best.as_ref().is_some_and(|it| it.probe_image == observer.image);
         if has_probe || is_full || began.elapsed() >= PROBE_TIMEOUT {
             log_gaps(best.as_ref(), is_full);

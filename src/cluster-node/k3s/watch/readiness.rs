@@ -41,7 +41,7 @@ pub fn condition(paths: &Paths, config: &Config, recent: bool) -> Option<Conditi
     let role = enabled_role(config)?;
     program()?;
     let state = supervisor::state("k3s");
-    let is_down = matches!(state, Some(ActiveState::Activating | ActiveState::Failed));
+    let is_starting_or_failed = matches!(state, Some(ActiveState::Activating | ActiveState::Failed));
     let credentials = paths.resolve(Path::new(KUBELET_KUBECONFIG));
 
     // While an operator has stopped the unit k3s-pods, PID 1 keeps k3s waiting, so both units are checked.
@@ -50,7 +50,7 @@ pub fn condition(paths: &Paths, config: &Config, recent: bool) -> Option<Conditi
             return None;
         }
         Condition::off()
-    } else if is_down && let Some(why) = failures(paths) {
+    } else if is_starting_or_failed && let Some(why) = failures(paths) {
         // The API is not asked: Kubernetes would show the node as Ready for another minute, and for ever if kubelet
         // runs between the failures.
         Condition::not_ready(why)
@@ -58,7 +58,7 @@ pub fn condition(paths: &Paths, config: &Config, recent: bool) -> Option<Conditi
         return Some(Startup::read(paths)?.first_condition(&supervisor::last_log_lines("k3s")));
     } else if let Some(condition) = last_ready(paths, READY_CACHE_TIME)
         && recent
-        && !is_down
+        && !is_starting_or_failed
     {
         condition
     } else {

@@ -140,7 +140,7 @@ fn routed_lans(host: &Host, inner: &[Interface]) -> Vec<Network> {
             continue;
         };
         let Some(range) = host.ranges.iter().find(|range| host_network.overlaps(**range)) else { continue };
-        // The mesh stays closed, also if the LAN is wider than the range.
+        // A LAN that is wider than the range is narrowed to it. Otherwise its rule might open the mesh, too.
         let length = range.length().max(*length);
         let mask = u32::MAX << 32u8.saturating_sub(length);
         let address = Ipv4Addr::from_bits(address.to_bits() & mask);

@@ -63,13 +63,13 @@ pub fn chains(host: &Host, saved: &str) -> Option<[Chain; 2]> {
             inbound.push(block.untrack(Source, &[SourcePort(port), ToHost]));
         }
 
-        // If only inbound UDP is blocked, all datagrams but WireGuard's handshake stay tracked, because a firewall may
-        // admit them only as replies. They pass kube-proxy once this node has answered the handshake, or has pinged the
-        // member that has joined by TCP.
         if is_outbound || protocol == Protocol::Tcp {
             inbound.push(block.untrack(Destination, &[Port(port..=port), ToHost]));
             outbound.push(block.untrack(Source, &[SourcePort(port)]));
         } else if port == host.wireguard_port {
+            // Only inbound UDP is blocked. All datagrams but WireGuard's handshake stay tracked, because a firewall may
+            // admit them only as replies. kube-proxy blocks only new connections. So WireGuard's datagrams pass once
+            // this node has answered the handshake, and gossip's once it has pinged the member that has joined by TCP.
             inbound.push(block.untrack(Destination, &[Port(port..=port), Handshake, ToHost]));
         }
     }
