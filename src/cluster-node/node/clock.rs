@@ -89,7 +89,8 @@ fn boot_time() -> UnixTime {
     unix_time() - uptime().since(Time::ZERO)
 }
 
-/// How far a step from `from` to `to` puts the clock ahead of a hardware clock that may be right; otherwise zero.
+/// How far a step from `from` to `to` puts the clock ahead of the hardware clock. Zero if the hardware clock must be
+/// wrong: it is before the build time, or further behind than a time zone can explain.
 fn lead(from: UnixTime, to: UnixTime, built: Option<UnixTime>) -> Duration {
     let lead = to.since(from);
     let hardware_may_be_right = from >= built.unwrap_or(EARLIEST) && lead <= MAX_ZONE_OFFSET;

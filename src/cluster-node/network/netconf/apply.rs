@@ -102,9 +102,9 @@ pub async fn interfaces(links: &Links, settings: &Settings) -> io::Result<Vec<In
     // A fixed address for "the NIC with carrier" must not go to a NIC only because that one has negotiated faster.
     let needs_choice =
         settings.links.iter().any(|setting| setting.of == Selector::WithCarrier && !setting.addresses.is_empty());
-    let is_chosen = nics().any(|interface| interface.has_address);
+    let has_nic_with_address = nics().any(|interface| interface.has_address);
     let may_be_negotiating = nics().any(|interface| interface.carrier) && nics().any(|interface| !interface.carrier);
-    let should_wait = needs_choice && !is_chosen && may_be_negotiating;
+    let should_wait = needs_choice && !has_nic_with_address && may_be_negotiating;
     if !should_wait {
         return Ok(first_reading);
     }

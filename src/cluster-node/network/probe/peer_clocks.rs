@@ -18,7 +18,7 @@ use node::{Paths, clock};
 /// The number of peers that are asked. All nodes choose the same ones, the first by name.
 const MAX_PEERS: usize = 32;
 
-/// Has `server` answer the requests of peers on the mesh address.
+/// Makes `server` answer the requests of peers on the mesh address.
 pub async fn serve(server: &mut UdpServer, paths: &Paths, address: Ipv4Addr, subnet: Subnet) {
     let effect = "peers cannot compare their clocks with this one";
     server.listen((address, PORT), effect, |socket| respond(paths.clone(), socket, subnet)).await;
@@ -86,6 +86,7 @@ async fn ask(own: Ipv4Addr, peers: Vec<(String, Ipv4Addr)>, limit: Duration) -> 
     }
 
     let mut answers = Vec::new();
+    // One byte more, so that a datagram that is too long is not cut to a valid length.
     let mut buffer = [0; DATAGRAM_BYTES + 1];
     while !pending.is_empty() && Instant::now() < deadline {
         let Ok(Ok((length, from))) = timeout_at(deadline, socket.recv_from(&mut buffer)).await else { break };

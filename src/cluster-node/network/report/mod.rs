@@ -260,8 +260,12 @@ impl Document {
         let is_refused = refusal.is_some() && connected == 0;
         for peer in &mut self.peers {
             State::of(peer).word().clone_into(&mut peer.state);
-            let is_silent = peer.present && peer.status == Status::Alive.word();
-            peer.why = if is_refused && is_silent { refusal.clone() } else { tunnel_state::why(peer, &self.own, now) };
+            let is_alive_on_device = peer.present && peer.status == Status::Alive.word();
+            peer.why = if is_refused && is_alive_on_device {
+                refusal.clone()
+            } else {
+                tunnel_state::why(peer, &self.own, now)
+            };
         }
     }
 

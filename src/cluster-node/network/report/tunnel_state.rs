@@ -94,7 +94,7 @@ pub fn why(peer: &Peer, own: &Own, now: UnixTime) -> Option<String> {
         });
     }
 
-    let silent = match (peer.handshake, peer.since) {
+    let symptom = match (peer.handshake, peer.since) {
         // The session is live, but pings are not answered. A route on the peer may divert the answers. That is not
         // certain, because a tunnel that works in one direction only has handshakes, too.
         (Some(at), _) if peer.outage.is_some() && now < at + SESSION_TIMEOUT => {
@@ -124,7 +124,7 @@ pub fn why(peer: &Peer, own: &Own, now: UnixTime) -> Option<String> {
     } else {
         format!("it answers gossip, is UDP open to {endpoint}, is its unit wg0 up?")
     };
-    Some(format!("{silent}; {cause}"))
+    Some(format!("{symptom}; {cause}"))
 }
 
 #[cfg(test)]

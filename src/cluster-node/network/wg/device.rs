@@ -224,7 +224,7 @@ impl Changes {
     pub async fn next(&mut self) -> bool {
         while let Some(event) = self.messages.next().await {
             if self.is_relevant(&event) {
-                // Drains the waiting events. `is_relevant` records the alias from them.
+                // Drains the waiting events. `is_relevant` is called only for its side effect: it records the alias.
                 while let Some(Some(more)) = self.messages.next().now_or_never() {
                     self.is_relevant(&more);
                 }

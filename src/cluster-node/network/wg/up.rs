@@ -30,12 +30,12 @@ pub fn down(settings: &Settings) -> Result<(), Failure> {
 /// `node_id` are the former values. `--down` no longer finds that interface, although it still holds the UDP port.
 /// Returns whether the name or the id has changed.
 pub fn down_former(settings: &Settings, interface: &str, node_id: &str) -> bool {
-    let is_former = interface != settings.interface || node_id != settings.node_id;
-    if is_former {
+    let has_changed = interface != settings.interface || node_id != settings.node_id;
+    if has_changed {
         // If the deletion fails, the next start of wg0 reports the conflict with that interface.
         drop(down(&Settings { interface: interface.to_owned(), node_id: node_id.to_owned(), ..settings.clone() }));
     }
-    is_former
+    has_changed
 }
 
 /// Runs `task` with a connection to netlink, and turns its error into the message for `verb`.

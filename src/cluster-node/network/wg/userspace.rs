@@ -264,8 +264,8 @@ async fn event_loop(
 }
 
 /// Begins a handshake with each peer that has a keepalive and no recent session. The library renews a session only
-/// after it has carried data, and gives up after 90 s without an answer. The kernel's WireGuard does both with each
-/// keepalive: it renews, and tries again.
+/// after it has carried data, and gives up after 90 s without an answer. In contrast, the kernel's WireGuard renews
+/// the session, or tries again, with each keepalive.
 async fn renew_idle_sessions(device: &Wireguard) {
     let peers = device.read(async |reading| reading.peers().await).await;
     let idle = peers.iter().filter(|PeerStats { peer, stats, .. }| {

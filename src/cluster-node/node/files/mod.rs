@@ -273,7 +273,8 @@ fn temp_path(path: &Path) -> PathBuf {
     path.with_file_name(format!(".{name}.{}.new", std::process::id()))
 }
 
-/// Removes the permissions of group and others from a file that contains `secret`, and logs a warning if they had any.
+/// Removes the permissions of group and others from a file, and logs a warning if they had any. `secret` says what the
+/// file holds, for that warning; it is not the secret itself.
 pub fn restrict_secret_file(path: &Path, secret: &str) {
     let path_text = path.display();
     match restrict_permissions(path) {
