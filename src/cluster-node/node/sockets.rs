@@ -1,5 +1,5 @@
-//! The sockets of this network namespace, from `/proc/net/tcp` and the similar tables. A configuration file cannot
-//! replace them: it says only where its program will listen after the next start.
+//! The sockets of this network namespace, from `/proc/net/tcp` and the similar tables. They show where a program
+//! listens now, whereas its configuration file says only where it will listen after its next start.
 
 use std::fs;
 use std::net::{IpAddr, SocketAddr};

@@ -196,6 +196,7 @@ pub fn run_job(name: &str, pause: Duration) -> Option<Result<(), Error>> {
 
 /// Makes PID 1 start a unit that is not up or done, which ends its delay after a failure. Does not wait for the unit.
 pub fn start_unless_up(unit: &str) {
+    // `initctl status` fails for a unit that is not up or done.
     if let Err(Error::Refused(_)) = run(&mut initctl(INITCTL, &["status", unit])) {
         // If this fails, the unit still starts when its delay ends.
         drop(start(unit));

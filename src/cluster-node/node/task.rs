@@ -18,11 +18,11 @@ pub trait Task: Send + 'static {
 pub async fn repeat(paths: Paths, mut task: impl Task) {
     loop {
         let host = task.wait(&paths).await;
-        let finished = spawn_blocking(move || {
+        let work = spawn_blocking(move || {
             task.look(&host);
             task
         });
-        let Ok(finished) = finished.await else { return };
+        let Ok(finished) = work.await else { return };
         task = finished;
     }
 }

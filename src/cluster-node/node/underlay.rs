@@ -50,8 +50,8 @@ pub fn announced(targets: &[SocketAddr], interface: &str, subnet: Subnet) -> Opt
 /// - The source address of a route to one of `others` is a candidate, too.
 /// - An address on a LAN without a route counts only if the node `searches` its LANs for peers: the other nodes may
 ///   have moved with this one.
-/// - The address of just any interface never counts. While the uplink lacks an address for a moment, that could be a
-///   container bridge, which no other host reaches.
+/// - There is no fallback to an arbitrary interface. While the uplink lacks an address for a moment, the fallback could
+///   choose a container bridge, which no other host reaches.
 pub fn routed(
     targets: &[SocketAddr],
     others: impl Iterator<Item = SocketAddr>,

@@ -337,7 +337,7 @@ impl Client {
                 return Ok(());
             }
             match self.parse_next(true)? {
-                // A late answer to a request that has timed out.
+                // An event, which has set `has_event`, or a late answer to a request that has timed out.
                 Some(_) => {}
                 None => self.fill().await?,
             }

@@ -47,7 +47,7 @@ fn read_whole(path: &Path) -> std::io::Result<Option<Zeroizing<String>>> {
     let began = Instant::now();
     loop {
         let text = files::read(path)?;
-        // A truncation between two reads leaves the start of the file.
+        // If gossip truncates the file while it is being read, the text is only the start of the file.
         let is_cut = text.as_ref().is_some_and(|text| !text.trim_end().ends_with(']'));
         let is_being_rewritten =
             is_cut && began.elapsed() <= REWRITE_TIMEOUT && path.metadata()?.modified().is_ok_and(is_recent);
@@ -127,7 +127,7 @@ pub fn ensure(paths: &Paths, config: &Config, made_of: Option<String>) -> Result
 
     let verdict = match (&changed_from, Secret::new(&key)) {
         (Some(_), Some(key)) => Some(classify_configured_key(paths, stored.as_ref(), &key, held_keys.is_some())?),
-        // The operator has removed both files to return to the previous cluster.
+        // The operator may have removed the keyring and the membership to return to the previous cluster.
         (None, Some(key)) if held_keys.is_none() && stored.is_none() => {
             let verdict = classify_configured_key(paths, None, &key, false)?;
             if verdict == Configured::Back { Some(verdict) } else { None }

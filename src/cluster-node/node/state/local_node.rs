@@ -183,7 +183,7 @@ impl Node {
             return Ok(());
         }
 
-        // Sets a damaged file aside.
+        // `read_for_update` sets the damaged file aside.
         if ADDRESS_FILE.read(paths).is_err_and(|error| error.kind() == std::io::ErrorKind::InvalidData) {
             ADDRESS_FILE.read_for_update(paths)?;
         }
@@ -286,7 +286,7 @@ pub fn keyring_source(paths: &Paths) -> Option<String> {
     if configured.is_empty() { None } else { Some(configured) }
 }
 
-/// Gives up the claim to this node's address when it leaves the cluster, so that another node can take it.
+/// Gives up this node's claim to its address, so that another node can take the address once this one has left.
 pub fn unsettle(paths: &Paths) -> std::io::Result<()> {
     let path = paths.address_json();
     let stored = files::read(&path)?.and_then(|text| StoredState::parse(&path, &text));
