@@ -119,7 +119,7 @@ pub enum Request {
     Show,
     /// Grants the lease, unless another node has it.
     Claim(Holder),
-    /// Ends the grant to this node.
+    /// Ends the grant to the named node.
     Release(String),
 }
 

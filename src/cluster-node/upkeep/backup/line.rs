@@ -248,6 +248,7 @@ impl<'a> Line<'a> {
     #[must_use]
     pub fn until(&self, Moment { until, now }: Moment) -> Line<'a> {
         let Some(until) = until else { return self.clone() };
+        // A time that is neither in the past nor before any snapshot stands for the whole line.
         let is_a_limit = until < now || self.snapshots.iter().any(|it| it.time > until);
         if !is_a_limit {
             return self.clone();

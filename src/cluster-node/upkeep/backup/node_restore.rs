@@ -350,7 +350,8 @@ pub struct Living {
 impl Intent {
     /// The predecessor to name in the records of the successor `own_id`; `None` once its records name it.
     pub fn predecessor(&self, all: &[Snapshot], own_id: &str) -> Option<Predecessor> {
-        // A successor of 0.3.0 has written under the id of its predecessor, until its first record.
+        // 0.3.0 stores no position, and writes the successor's snapshots under the id of the predecessor. So the
+        // successor continues from the end of that series.
         let position = match self.position {
             Some(position) => position,
             None => line::ends(all).remove(&self.series)?,

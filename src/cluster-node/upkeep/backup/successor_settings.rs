@@ -118,7 +118,7 @@ pub fn node_yaml(files: &Files, name: &str, is_invited: bool, is_new_cluster: bo
     let invitation = if is_invited { files.present.to_vec() } else { saved_invitation(files.manifest)? };
     let rejoining = rejoin::rejoining(&edited, &invitation)?;
 
-    // Without `bootstrap`, a node that is alone gets a warning.
+    // `rejoining` has removed `bootstrap`. A node that is alone gets it back, because it would get a warning otherwise.
     let stays_alone = files.manifest.members.is_empty() && saved_file.config.discovery.bootstrap == Some(true);
     let content = tree::edit(rejoining.as_bytes(), |file| {
         if stays_alone {
@@ -145,7 +145,7 @@ fn saved_invitation(manifest: &Manifest) -> base::Result<Vec<u8>> {
     Ok(json!({"cluster": {"auth_key": key}, "discovery": {"bootstrap_peers": seeds}}).to_string().into_bytes())
 }
 
-/// `content` in the stored form, or unchanged if it is not converted.
+/// `content` after [`config::virtual_ip::stored_form`] has moved its keys, if it has any to move.
 fn stored_form(content: &[u8]) -> Vec<u8> {
     config::virtual_ip::stored_form(content).map_or(content.to_vec(), |it| it.to_vec())
 }

@@ -96,6 +96,7 @@ pub fn choose(releases: &Releases, situation: Situation, members: impl FnOnce() 
         Ok(listed) if listed.version > own => listed,
         _ => return Choice::Stay,
     };
+    // The binary of a trial stays chosen, because the record of a failed trial lasts only while its binary is wanted.
     if tried == Some(patch.binary.sha256) {
         return Choice::Patch(patch.clone());
     }

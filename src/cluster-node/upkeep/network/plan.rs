@@ -32,7 +32,7 @@ pub struct Plan {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub struct LinkPlan {
-    /// The interface that has the addresses: the interface, or its VLAN interface.
+    /// The interface that has the addresses: the physical interface, or its VLAN interface.
     pub name: String,
     /// The VLAN, if `name` is a VLAN interface.
     pub vlan: Option<Vlan>,
@@ -51,7 +51,7 @@ pub struct LinkPlan {
 
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Vlan {
-    /// The interface.
+    /// The physical interface.
     pub parent: String,
     /// The VLAN id.
     pub id: u16,

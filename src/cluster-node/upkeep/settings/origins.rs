@@ -87,7 +87,7 @@ pub fn located(warning: &Mistake, own: &[u8], shared: &str) -> String {
     let without_line = |warning: &Mistake| Mistake { line: None, ..warning.clone() };
     let wanted = without_line(warning);
 
-    // node.yaml may only have a copy of the shared value.
+    // cluster.yaml is searched first, because the value in node.yaml may be a mere copy of the shared one.
     for (name, content) in [("cluster.yaml", shared.as_bytes()), ("node.yaml", own)] {
         let warnings = NodeYaml::parse(content).warnings;
         if let Some(found) = warnings.iter().find(|it| without_line(it) == wanted) {

@@ -95,7 +95,7 @@ pub struct Choice<'a> {
 /// Without a last good file, the valid sections of a bad file apply. With `CLUSTER_AUTH_KEY` on the kernel's command
 /// line, the file needs no key.
 pub fn choose<'a>(own: Result<&'a [u8], &str>, last_good: Option<&'a [u8]>, has_key_variable: bool) -> Choice<'a> {
-    // Another image may have stored the file, with values that this one refuses.
+    // Another image may have stored the last good file, with values that this image refuses.
     let last_good = last_good.filter(|content| NodeYaml::parse(content).is_bootable());
 
     let (key, fault) = match own {

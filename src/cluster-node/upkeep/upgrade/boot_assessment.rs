@@ -116,7 +116,8 @@ impl Baseline {
         checks
     }
 
-    /// Whether the trial is of a newer image. A trial of kernel arguments has no checks, like an upgrade from 0.2.0.
+    /// Whether the trial is of a newer image. A trial without checks is taken for one of kernel arguments, although an
+    /// upgrade from 0.2.0 has no checks either.
     pub fn is_of_upgrade(&self) -> bool {
         !self.is_rollback && !self.checks.is_empty()
     }

@@ -291,6 +291,7 @@ impl EspFacts {
         if self.is_good(running) { None } else { Some(version) }
     }
 
+    /// Whether the entry of [`legacy_grub`] exists, and has exactly the expected text.
     fn has_loader_entry(&self) -> bool {
         self.entry_content(legacy_grub::ENTRY_NAME) == Some(legacy_grub::entry_text().as_bytes())
     }

@@ -174,8 +174,8 @@ impl Harm {
         !self.broken.is_empty()
     }
 
-    /// The release to bar if the owner accepts the harm now. The second try of that release could no longer show the
-    /// harm, and the next machine would get the release.
+    /// The release to bar if the owner accepts the harm now. A second trial of that release would not expect the
+    /// broken checks to pass. So the release would pass, and the next machine would get it.
     pub fn culprit(&self) -> Option<&Version> {
         self.is_lasting().then_some(&self.since)
     }

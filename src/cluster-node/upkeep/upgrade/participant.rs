@@ -106,8 +106,8 @@ impl Participant {
             _ if self.is_busy() => {
                 Phase::Refused(format!("it is busy with the upgrade that {} has begun", coordinator(&self.run)))
             }
-            // This version runs already. The previous image has installed it, and an older one has not stored the id of
-            // the rollout.
+            // This version runs already. The previous image has installed it, and may be too old to store the id of the
+            // rollout.
             RemoteAction::Install { version, .. } if image.running.as_ref() == Some(&version) => Phase::Idle,
             RemoteAction::Install { .. } if is_untimely => {
                 self.untimely_run = Some(run);

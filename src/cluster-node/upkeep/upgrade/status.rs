@@ -32,7 +32,7 @@ impl UpgradeStatus {
             return UpgradeStatus::OnTrial;
         }
 
-        // After a failed rollback, the image without attempts is the older one.
+        // If the owner's rollback has failed, the image that has used up its boot attempts is older than this one.
         let spent = entries.iter().filter(|entry| entry.version < *running && entry.tries_left == Some(0));
         let was_tried = |version: &Version| baseline.is_some_and(|baseline| baseline.version == version.to_string());
         let older = spent.map(|entry| &entry.version).find(|version| was_tried(version));

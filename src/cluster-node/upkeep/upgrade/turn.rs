@@ -367,7 +367,7 @@ impl Troubles {
             let cause = if report.is_kubernetes_down && survey.awaits_test(release) {
                 "Kubernetes is down there, so it cannot test the release; start or remove the missing members"
                     .to_owned()
-            } else if may_stop_etcd && !self.has_awaited_spare(now) {
+            } else if may_stop_etcd && !self.advance_spare_wait(now) {
                 let down = survey.members.iter().filter(|(_, state)| state.is_down_server()).map(|(name, _)| name);
                 let without: String = survey.away().chain(down).map(|name| format!(" --without {name}")).collect();
                 format!(
@@ -412,7 +412,7 @@ impl Troubles {
     }
 
     /// Begins or continues the wait for a spare server, and returns whether it is over.
-    fn has_awaited_spare(&mut self, now: UnixTime) -> bool {
+    fn advance_spare_wait(&mut self, now: UnixTime) -> bool {
         let SpareWait(last, waited) = self.no_spare.unwrap_or(SpareWait(now, Duration::ZERO));
         let waited = waited.saturating_add(now.since(last).min(MAX_SPARE_SERVER_STEP));
         self.no_spare = Some(SpareWait(now, waited));
@@ -441,7 +441,7 @@ mod tests {
         for days in [[1000, 0, 1007, 1014, 1022], [1000, 9000, 1007, 1014, 1022], [1000, 1010, 1020, 1029, 1030]] {
             let mut troubles = Troubles::default();
             assert_eq!(
-                days.map(|day| troubles.has_awaited_spare(UnixTime::from_secs(day * 86_400))),
+                days.map(|day| troubles.advance_spare_wait(UnixTime::from_secs(day * 86_400))),
                 [false, false, false, false, true]
             );
         }

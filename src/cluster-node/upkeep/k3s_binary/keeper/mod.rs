@@ -186,7 +186,7 @@ impl Keeper {
         }
 
         let observation = self.observation.get_or_insert_with(|| Observation::new(facts));
-        let failure = observation.failure(facts);
+        let failure = observation.judge_unit(facts);
         let phase = match trial.phase {
             // No check has passed with the previous k3s, so nothing can have got worse, and the trial ends without a
             // failure. A server may stay unready until the other servers have switched, too.

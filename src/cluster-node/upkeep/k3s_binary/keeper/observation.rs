@@ -22,7 +22,7 @@ impl Observation {
     }
 
     /// Takes the state of the unit `k3s`. Returns the cause if the trial has failed.
-    pub fn failure(&mut self, facts: &Facts) -> Option<String> {
+    pub fn judge_unit(&mut self, facts: &Facts) -> Option<String> {
         if facts.starts != self.starts {
             self.starts = facts.starts;
             self.judge.interrupt();
@@ -50,7 +50,7 @@ impl Observation {
     }
 
     /// Takes the result of the checks. Returns whether the trial has passed.
-    pub fn has_passed(&mut self, elapsed: Duration, regression: Option<String>) -> bool {
+    pub fn judge_checks(&mut self, elapsed: Duration, regression: Option<String>) -> bool {
         let sight = if regression.is_some() { Sight::Broken } else { Sight::Working };
         if regression.is_some() {
             self.regression = regression;

@@ -32,7 +32,8 @@ impl Keeper {
         self.timers.set(Timer::Check, elapsed + interval);
 
         let regression = results.regressions(&trial.before).next().map(|(_, finding)| finding.text.clone());
-        if observation.has_passed(elapsed, regression) {
+        let has_passed = observation.judge_checks(elapsed, regression);
+        if has_passed {
             self.trial = None;
         }
     }

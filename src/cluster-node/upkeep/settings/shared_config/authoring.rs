@@ -100,13 +100,13 @@ impl Draft {
             );
         }
 
-        let listed = signers_of(content);
-        let ed25519_count = only_ed25519(&listed).len();
+        let file_signers = signers_of(content);
+        let ed25519_count = only_ed25519(&file_signers).len();
         if ed25519_count > MAX_SIGNERS {
             base::bail!("it has more than {MAX_SIGNERS} keys of the type ed25519; remove some");
         }
 
-        let signers: BTreeSet<Key> = history.trusted(state.confirmed()).intersection(&listed).copied().collect();
+        let signers: BTreeSet<Key> = history.trusted(state.confirmed()).intersection(&file_signers).copied().collect();
         if signers.is_empty() {
             base::bail!(
                 "it keeps no SSH key that may log in now, so none could sign it; add the new key first, \
@@ -130,7 +130,7 @@ impl Draft {
         let mut untrusted = Vec::new();
         for rival in &view.rivals {
             match &rival.refusal {
-                Refusal::Concurrent { removed, branch } => match removed.intersection(&listed).next() {
+                Refusal::Concurrent { removed, branch } => match removed.intersection(&file_signers).next() {
                     Some(key) => {
                         let version = &rival.version;
                         let key = ssh_format::name_of_key(&key.0);
@@ -148,7 +148,7 @@ impl Draft {
         concurrent.sort();
         untrusted.sort();
         // The signers of other kinds share the limit with the superseded versions.
-        let room = MAX_ENDED - (listed.len() - ed25519_count);
+        let room = MAX_ENDED - (file_signers.len() - ed25519_count);
         let file_digest = digest_of(&file);
         let mut ended = BTreeSet::new();
         for (_, digest) in concurrent.into_iter().chain(untrusted) {
@@ -168,7 +168,7 @@ impl Draft {
             serial: head.map_or(1, |head| head.statement.serial.saturating_add(1)),
             parent: head.map(Link::digest),
             ends: ended,
-            signers: listed,
+            signers: file_signers,
             file: file_digest,
         };
 

@@ -299,7 +299,8 @@ fn has_unjudged_version(contact: &Contact, history: &History) -> bool {
 /// Whether the peer has never answered, although it has been polled for [`REPORTED_SILENCE`].
 fn is_silent(contact: &Contact, now: Time) -> bool {
     let has_lasted = contact.unanswered_since.is_some_and(|since| now >= since + REPORTED_SILENCE);
-    contact.report.is_none() && contact.due > Time::ZERO && has_lasted
+    let is_due_at_once = contact.due <= Time::ZERO;
+    contact.report.is_none() && !is_due_at_once && has_lasted
 }
 
 /// The version of `peer` that this machine has refused, unless it is merely outdated.

@@ -191,8 +191,8 @@ impl History {
         Origin::recorded(own).filter(|origin| cluster.lineage.contains(&origin.cluster))
     }
 
-    /// Keeps an older image from using outdated SSH keys after a rollback. It takes the keys of the applied file, so if
-    /// those are not the newest ones, this makes it take the keys of node.yaml.
+    /// Keeps an older image from using outdated SSH keys after a rollback. Such an image takes the keys of the applied
+    /// file. If those are not the newest ones, the layer is marked so that the image takes the keys of node.yaml.
     fn withdraw_old_keys(&mut self) {
         let keys = |file: &str| NodeYaml::parse(file.as_bytes()).login.keys;
         if let Some(InForce { layer, .. }) = &mut self.in_force

@@ -124,7 +124,7 @@ pub(super) struct Contact {
     pub unanswered_since: Option<Time>,
     /// Since when it has waited for its turn, or has had it.
     pub busy_since: Option<Time>,
-    /// When it is polled next, if it is alive.
+    /// When it is polled next, if it is alive. [`Time::ZERO`] means at once.
     pub due: Time,
     /// Why the chain of its report was refused.
     pub refusal: Option<Refusal>,

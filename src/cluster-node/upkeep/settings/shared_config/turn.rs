@@ -111,7 +111,8 @@ impl Turn {
 
     /// This machine's part in the taking of turns.
     pub fn phase(&self, state: &State) -> Phase {
-        if state.checked_trial.is_some() || state.deadline().is_some() || !state.is_converged() {
+        let is_on_trial = state.checked_trial.is_some() || state.deadline().is_some();
+        if is_on_trial || !state.is_converged() {
             return Phase::Busy;
         }
         self.wait.as_ref().map_or(Phase::Idle, Wait::phase)
@@ -153,7 +154,8 @@ impl Turn {
     ) -> Need {
         let mut wait = self.wait.take();
         let now = facts.now;
-        let is_free = !facts.may_roll_back && state.is_converged() && state.deadline().is_none();
+        let is_on_trial = state.deadline().is_some();
+        let is_free = !facts.may_roll_back && state.is_converged() && !is_on_trial;
         if !is_free {
             return Need::Pause(None);
         }
@@ -299,6 +301,7 @@ fn conclude(
             history.forget_attempt();
             state.postpone(&link, now, cause, BTreeSet::new());
             if state.postponement(&link).is_some_and(|(until, _)| until >= now + MAX_PRECEDENCE) {
+                // An earlier attempt that stays on record would rank this machine before the others.
                 history.forget_attempt();
             }
             Some(Subject::Rollback(None))

@@ -153,8 +153,8 @@ impl Wait {
     }
 
     fn start_over(&mut self, at: Time, refusal: Option<Obstacle>) -> Progress {
-        // A refusal because of the quorum is kept when a later attempt has another outcome: another change does not
-        // bring a server back, and the finding must not come and go.
+        // A refusal because of the quorum is kept when a later attempt has another outcome. That outcome does not show
+        // that the missing server is back, and the finding must not come and go.
         if self.refusal != Some(Obstacle::Quorum) {
             self.refusal = refusal;
         }

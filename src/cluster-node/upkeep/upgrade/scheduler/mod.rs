@@ -345,13 +345,13 @@ impl Scheduler {
     /// Ends a poll with the wanted files, each of which is verified and stored.
     pub fn polled(&mut self, now: Now, ledger: &Ledger, result: Result<Vec<Claim>, PollError>) {
         self.polled_at = Some(now.unix);
-        let was_wanted = self.recheck == Recheck::Wanted;
+        let is_recheck = self.recheck == Recheck::Wanted;
         self.recheck = Recheck::None;
-        if was_wanted && result.is_ok() {
+        if is_recheck && result.is_ok() {
             self.recheck = Recheck::Done(now.unix);
             self.surveyed_at = None;
         }
-        if was_wanted && result.is_err() {
+        if is_recheck && result.is_err() {
             self.is_idle = true;
         }
 
@@ -420,6 +420,7 @@ impl Scheduler {
 
     /// Takes a survey that was made under the rollout lock. If `ledger` changes, it is to be stored and sent to all.
     pub fn surveyed(&mut self, now: Now, settings: &Settings, survey: Survey<'_>, ledger: &mut Ledger) -> Option<Turn> {
+        // This only records the time of the survey, and ends the idle state.
         self.postpone(now.unix);
         let recheck = std::mem::take(&mut self.recheck);
         self.learn(survey.reports(), ledger);
@@ -437,6 +438,7 @@ impl Scheduler {
             self.is_idle = open.is_none_or(|attempt| now.unix.abs_diff(attempt.began) >= OVERDUE_AFTER);
             return None;
         };
+        // The end is more than one window ahead if the clock was set back, or the window was shortened.
         if now.unix >= self.window_end || self.window_end.since(now.unix) > length {
             self.troubles.end_window();
             // Windows may overlap, so the end is counted from now: a period without a break counts as one window.
