@@ -16,6 +16,7 @@ pub fn redacted(source: &str) -> String {
         Some((credentials, host)) => match credentials.split_once(':') {
             Some((user, _)) if !user.contains('?') => (format!("{user}@"), host),
             None if scheme_length > 0 && !credentials.contains(['/', '?']) => (String::new(), host),
+            // The `@` is taken for a part of the path or the query.
             _ => (String::new(), rest),
         },
         None => (String::new(), rest),

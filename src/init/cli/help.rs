@@ -160,7 +160,7 @@ fn append(roff: &mut Roff, command: &Command, render: fn(&Man, &mut dyn io::Writ
     let mut section = Vec::new();
     // A write to a vector does not fail.
     let _ = render(&Man::new(command.clone()), &mut section);
-    // Before the heading is only the definition of the string `Aq`, an apostrophe.
+    // The lines before the heading are dropped. They only define the string `Aq`, so an apostrophe replaces its uses.
     let section = String::from_utf8_lossy(&section).replace("\\*(Aq", "\\(aq").replace('~', "\\(ti");
     let mut lines = section.lines().skip_while(|line| !line.starts_with(".SH")).skip(1).peekable();
     if lines.peek().is_some_and(|line| *line != ".TP") {

@@ -18,7 +18,7 @@ const LOG_FILES: &str = "log-files";
 /// `initctl` that it runs.
 pub const SERVER: &str = "supervisor-server";
 /// The keys of the server's unit if there are listeners. The server sets the container's exit status, because it knows
-/// after the exit of which program a listener has ended the container.
+/// which program's exit has made a listener end the container.
 const SERVER_RULES: &str = "supervisor = { start-time = \"0s\", start-retries = 1000, sets-status = true }\n";
 /// The variable in which `initctl launch` gets its command. The command is not in `exec`, because PID 1 would then
 /// mistake a child that the program leaves behind for its daemon, and would not restart the program.
@@ -80,7 +80,7 @@ pub struct Program {
     pub(crate) executable: String,
     /// Whether it is a oneshot. `supervisorctl` leaves those out, since a health check would take them for down.
     pub is_task: bool,
-    /// The priority of the group, for a program of supervisord.
+    /// The priority of the group; `None` unless this is a program of supervisord.
     pub priority: Option<i64>,
     /// The priority within the group.
     #[serde(default)]

@@ -186,7 +186,7 @@ fn own_log(main: &Settings<'_>, host: &Host<'_>, plan: &mut Plan) -> base::Resul
 
     let server = &mut plan.server;
     server.level = level.unwrap_or_default();
-    // `silent` with `logfile=/dev/stdout` is the usual way to get each line once.
+    // With `logfile=/dev/stdout`, `silent` only keeps supervisord from showing each line twice, so the log is shown.
     server.is_silent = main.flag("silent", false)? && (!is_stream || path.as_deref() == Some("/dev/null"));
     server.log = if is_stream { None } else { path.map(|path| LogFile::new(path, max_bytes, backups)) };
     if main.text("logfile")?.as_deref() == Some("syslog") {

@@ -121,7 +121,7 @@ impl<'a> Process<'a> {
                     State::Backoff
                 }
             }
-            // supervisord restarts such a program before it answers, so a health check passes.
+            // supervisord would have restarted the program before it answers a request, so a health check passes.
             UnitState::Backoff => State::Starting,
             UnitState::Failed | UnitState::Done => State::Exited,
         }

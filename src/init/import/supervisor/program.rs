@@ -162,7 +162,7 @@ fn complete_process(
             options.push(format!("--listener={}/{}", helper.directory, program.group));
         }
         options.extend(user.map(|user| format!("--user={}", user.uid)));
-        // The slash keeps PID 1 from taking the directory's name for that of a program.
+        // The trailing slash keeps PID 1 from taking the directory's name for that of a program.
         options.push(format!("--directory={directory}/"));
         let words: Vec<_> = argv.iter().map(|word| format!("'{}'", word.replace('\'', "'\\''"))).collect();
         variables.insert(COMMAND_VARIABLE.to_owned(), words.join(" "));

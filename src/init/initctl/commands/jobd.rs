@@ -251,11 +251,11 @@ fn start(mut due: Vec<String>, status: &Status, document: &Document) {
             Err(error) => warn!("{error}"),
         }
 
-        let Ok(ParsedStatus { status: now, .. }) = document.read() else { return };
+        let Ok(ParsedStatus { status: later, .. }) = document.read() else { return };
         let is_uncounted = |job: &String| {
-            find(&now, job).zip(find(status, job)).is_some_and(|(new, old)| new.requests == old.requests)
+            find(&later, job).zip(find(status, job)).is_some_and(|(new, old)| new.requests == old.requests)
         };
-        due.retain(|job| now.generation != status.generation && is_uncounted(job));
+        due.retain(|job| later.generation != status.generation && is_uncounted(job));
     }
 }
 

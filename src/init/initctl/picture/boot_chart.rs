@@ -69,8 +69,8 @@ impl<'a> Chart<'a> {
     }
 
     pub fn svg(&self) -> String {
-        let names = self.boots.iter().map(|boot| text_width(&boot.unit.name, FONT_SIZE_PX)).fold(60.0, f64::max);
-        let left = MARGIN_PX + names + NAME_GAP_PX;
+        let name_width = self.boots.iter().map(|boot| text_width(&boot.unit.name, FONT_SIZE_PX)).fold(60.0, f64::max);
+        let left = MARGIN_PX + name_width + NAME_GAP_PX;
         let label_width =
             self.boots.iter().map(|boot| text_width(&boot.label(), SMALL_FONT_SIZE_PX)).fold(66.0, f64::max);
         let total_width = left + AXIS_WIDTH_PX + 8.0 + label_width + 2.0 * MARGIN_PX;
@@ -127,14 +127,14 @@ impl<'a> Chart<'a> {
     pub fn text(&self, limit: usize) -> String {
         let limit = limit.max(40);
         let widest = self.boots.iter().map(|boot| width(&boot.unit.name)).max().unwrap_or(4);
-        let names = widest.min(limit / 4);
+        let name_width = widest.min(limit / 4);
         let label_width = self.boots.iter().map(|boot| width(&boot.label())).max().unwrap_or(0).min(limit / 4);
-        let cells = limit.saturating_sub(names + label_width + 4);
+        let cells = limit.saturating_sub(name_width + label_width + 4);
 
         let mut text = truncated(&self.title(), limit) + "\n";
-        text.push_str(&self.axis(names + 2, cells));
+        text.push_str(&self.axis(name_width + 2, cells));
         for boot in &self.boots {
-            let name = padded(&truncated(&printable(&boot.unit.name), names), names);
+            let name = padded(&truncated(&printable(&boot.unit.name), name_width), name_width);
             let bar: String = (0..cells).map(|cell| boot.mark(self.end, cell, cells)).collect();
             let line = format!("{name}  {bar}  {}", truncated(&boot.label(), label_width));
             text.push_str(line.trim_end());

@@ -364,7 +364,7 @@ impl TimeRange {
 }
 
 /// The log files of a node. If several PID 1s write into its directory, each has its own suffix, and the index with
-/// that suffix names it.
+/// that suffix names the PID 1 that owns it.
 pub(crate) fn files(target: &Target) -> LogFiles {
     let directory = spare_logs::find(target).unwrap_or_else(|| target.root().join("var/log/cluster-os"));
     let numbered = |number| LogFiles { directory: directory.clone(), suffix: start_index::suffix(number) };

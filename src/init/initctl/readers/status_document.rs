@@ -173,7 +173,7 @@ impl Document {
 
         let began = Instant::now();
         while began.elapsed() < RESPONSE_TIMEOUT {
-            // `logd` reports to no process, so there is nothing to wait for.
+            // `logd` notifies no process of its progress, so this loop has to poll.
             thread::sleep(began.elapsed().max(Duration::from_millis(1)).min(RESPONSE_TIMEOUT / 8));
             let again = self.refresh().and_then(|()| self.read());
             if again.is_ok_and(|again| again.status.logd_idle_since != Some(since)) {
