@@ -6,7 +6,7 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-/// The size limit for reading a file. The document of the largest table has about 1 MB.
+/// The size limit for reading a file. The status document of the largest table has about 1 MB.
 const MAX_FILE_BYTES: u64 = 16 << 20;
 
 /// Opens a regular file that a container may have put there, with additional `flags`. Returns `None` for any other

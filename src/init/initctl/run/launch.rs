@@ -125,6 +125,7 @@ fn passes_cr_to_env(header: &[u8]) -> bool {
 fn explain(program: &str, file: &str, cause: &io::Error) -> String {
     let Some(errno) = cause.raw_os_error() else { return reason(cause) };
     let runner = CString::new(file).ok().and_then(|file| missing_interpreter(&file));
+    // `detail: 1` means that the program exists, but its interpreter or loader does not.
     messages::exec_failure(program, &SpawnError { detail: 1, runner, ..SpawnError::exec(unit::Errno(errno)) })
 }
 
@@ -164,7 +165,8 @@ fn open_sink(path: &str) -> io::Result<File> {
         return open_output(Path::new(path));
     };
 
-    // The directory may be replaced while we wait for the reader, whose FIFO is then another one.
+    // The directory may be replaced during the wait for the reader, which then opens a new FIFO. So each attempt looks
+    // up the directory again.
     let mut failures = 0;
     loop {
         match open_private_fifo(directory, name) {

@@ -168,8 +168,8 @@ impl Pools {
         }
     }
 
-    /// Answers [`join`], and feeds that listener until it exits. `keeps_running` asks PID 1 whether no shutdown has
-    /// begun.
+    /// Answers [`join`], and feeds that listener until it exits. `keeps_running` asks PID 1, and is true if no shutdown
+    /// has begun.
     pub fn feed(
         &self,
         directory: &Path,

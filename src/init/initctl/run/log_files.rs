@@ -113,7 +113,8 @@ fn copy_until_stopped(LogFilesArgs { directory, files, copy, show }: LogFilesArg
                     copy.write(bytes);
                 }
 
-                // A full or read-only disk must not block the program. An automatic log is shown, as `logd` does.
+                // Output that cannot be written is printed instead: a full or read-only disk must not block the
+                // program. An automatic log is also copied to stderr, as `logd` does with its logs.
                 if show || writer.log.is_shown || !is_written {
                     drop(print(bytes));
                 } else if is_automatic(writer) && !writer.has_reached_syslog {
@@ -194,7 +195,8 @@ pub(super) struct Writer {
 
 impl Writer {
     pub fn new(log: LogFile) -> Writer {
-        // Supervisor's package has created directories such as /var/log/supervisor. A failure shows at the first write.
+        // A configuration may rely on a directory that Supervisor's package creates, such as /var/log/supervisor. If it
+        // cannot be created, the first write reports the failure.
         if private_directory::split(Path::new(&log.path)).is_none() {
             drop(fs::create_dir_all(parent(&log.path)));
         }

@@ -16,8 +16,8 @@ use import::supervisor::xml_rpc::{Code, Fault};
 /// The method by which our `supervisorctl` has the server perform a line.
 pub(super) const ACTION: &str = "clusteros.action";
 
-/// The methods of the namespace `supervisor`. The server itself has `restart`, `sendRemoteCommEvent` and the two for the
-/// info of processes.
+/// The methods of the namespace `supervisor`. `server.rs` implements `restart`, `sendRemoteCommEvent` and the two for
+/// the info of processes.
 const NAMES: &str = "addProcessGroup clearAllProcessLogs clearLog clearProcessLog clearProcessLogs getAPIVersion \
     getAllConfigInfo getAllProcessInfo getIdentification getPID getProcessInfo getState getSupervisorVersion getVersion \
     readLog readMainLog readProcessLog readProcessStderrLog readProcessStdoutLog reloadConfig removeProcessGroup restart \

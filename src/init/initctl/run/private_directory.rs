@@ -119,7 +119,8 @@ fn is_dead(directory: &Path) -> bool {
 /// Marks `directory` as being in use, until the result is dropped.
 pub(super) fn hold(directory: &Path) -> io::Result<File> {
     let lock = File::options().read(true).write(true).create(true).truncate(false).open(directory.join(LOCK))?;
-    // A file system may have no locks. `is_dead` then gets none either.
+    // A file system may have no locks. `is_dead` then cannot lock the file either, and takes the directory to be in
+    // use.
     drop(lock.lock_shared());
     Ok(lock)
 }

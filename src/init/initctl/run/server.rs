@@ -285,6 +285,8 @@ impl Server {
             thread::sleep(EXIT_TIMEOUT);
             self.exit_now(status);
         });
+        // Each running call holds a read lock, so the write lock waits for them. Without the timer that wait would have
+        // no limit, and is skipped.
         let _calls = timer.is_ok().then(|| self.calls.write());
         self.exit_now(status)
     }

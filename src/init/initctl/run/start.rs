@@ -164,6 +164,7 @@ fn detach(initctl: &str, name: OsString, init: &Command, write_pid_files: &dyn F
     let mut child =
         command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).process_group(0).spawn()?;
     write_pid_files(child.id());
+    // The child executes `init` once its input ends: see `run_detached`.
     drop(child.stdin.take());
 
     let pid = child.id().cast_signed();

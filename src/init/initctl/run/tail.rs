@@ -103,7 +103,7 @@ fn tail_of_file(path: &str, bytes: u64) -> io::Result<Vec<u8>> {
 
 /// The last `bytes` of an automatic log. It is rotated far more often than Supervisor's, so its backup counts too.
 fn tail_of_private_file(path: &str, bytes: u64) -> io::Result<Vec<u8>> {
-    // In this order, a rotation between the two reads repeats nothing.
+    // The backup is read first, so that a rotation between the two reads repeats nothing.
     let mut text = tail_of_file(&format!("{path}.1"), bytes).unwrap_or_default();
     text.extend(tail_of_file(path, bytes)?);
     Ok(text.split_off(text.len().saturating_sub(usize::try_from(bytes).unwrap_or(usize::MAX))))
@@ -118,7 +118,7 @@ fn open_unit(target: &Target, unit: &str) -> io::Result<LogReader> {
 /// The last `bytes` that `unit` has written.
 fn tail_of_unit(target: &Target, unit: &str, bytes: u64) -> io::Result<Vec<u8>> {
     let mut reader = open_unit(target, unit)?;
-    // Each line has at least one byte.
+    // Each line has at least one byte, so the last `bytes` lines contain the last `bytes` bytes.
     reader.keep_last(bytes)?;
 
     let mut text = VecDeque::new();

@@ -59,7 +59,7 @@ fn is_stream(path: &str) -> bool {
 pub(super) fn translate(texts: &[(String, String)], context: &Context) -> Result<Plan, Error> {
     let plan = import::translate(texts, &host(context)).map_err(|text| Error::new(CONFIGURATION, text))?;
     if !plan.tables.is_empty() {
-        // The owner's tables may refer to the translated units.
+        // The owner's tables may refer to the translated units, so all tables are linted together.
         // The translated table gets an empty name, by which its own warnings are left out.
         let files = [plan.tables.as_slice(), &[(String::new(), plan.table(context.helper.as_ref()))]].concat();
         for warning in lint(&files).iter().filter(|warning| !warning.file.is_empty()) {

@@ -281,12 +281,12 @@ pub(super) fn request(verb: &str, options: &SystemctlOptions) -> CommandResult {
     let running_table = if verb.contains("reload-") { RunningTable::read(&options.target, &status).ok() } else { None };
 
     let mut operations: Vec<(Operation, Vec<String>)> = Vec::new();
-    let mut missing = OK;
+    let mut missing_code = OK;
     for (typed, unit) in select_units(&status, options) {
         let Some(unit) = unit else {
             // As with systemd, the requests for the other units are still sent.
             error!("{}", not_found(&typed, &status, NOT_INSTALLED));
-            missing = NOT_INSTALLED;
+            missing_code = NOT_INSTALLED;
             continue;
         };
 
@@ -315,7 +315,7 @@ pub(super) fn request(verb: &str, options: &SystemctlOptions) -> CommandResult {
         let result = request::run(&UnitRequest { operation, units, wait, quiet: true, target: options.target.clone() });
         code = code.max(report_as_systemd(result));
     }
-    Ok(if missing == OK { code } else { missing })
+    Ok(if missing_code == OK { code } else { missing_code })
 }
 
 /// The request that `verb` means for `unit`. `reloads` says whether the unit has a reload-signal. `None`: there is

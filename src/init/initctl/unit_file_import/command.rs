@@ -161,7 +161,8 @@ impl Command {
     /// The command as a step of a script, after which the script goes on.
     fn step(&self) -> String {
         let text = self.shell();
-        // Without a path, the shell would prefer its own `echo` or `test`.
+        // For a name without a path the shell would prefer its builtin, such as `echo` or `test`. `exec` runs the
+        // program.
         let text = if text.trim_start_matches('\'').starts_with('/') { text } else { format!("(exec {text})") };
         match self.success_codes.join("|") {
             _ if self.may_fail => format!("{{ {text} || true; }}"),
@@ -197,7 +198,7 @@ pub fn invocation(commands: &[Command], keeps_pid: bool, defaults: &Variables, g
 
     script.extend(first.iter().map(|command| command.step() + " && "));
     script.push_str(&if replaces_shell { format!("exec {}", last.shell()) } else { last.step() });
-    // The unit's own `PATH` may lack the shell.
+    // The path is absolute, because the unit's own `PATH` may lack the shell.
     vec!["/bin/sh".to_owned(), "-c".to_owned(), script]
 }
 

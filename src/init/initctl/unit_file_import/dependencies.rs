@@ -29,7 +29,8 @@ pub fn convert(file: &UnitFile, names: &[String], mut needs: Vec<String>, unit: 
         others.retain(|other| !covered.contains(other));
         for other in others {
             match other.strip_suffix(".service").map(unit_name) {
-                // Without `After=` systemd starts both at once, and the other one may be ordered after this one.
+                // A dependency also orders the start, so it requires `After=`. Without that key systemd starts both at
+                // once, and the other unit may even be ordered after this one.
                 Some(name) if names.contains(&name) && after.contains(&other) && name != unit.name => {
                     dependencies.push(name);
                 }

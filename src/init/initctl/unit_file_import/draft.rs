@@ -27,7 +27,8 @@ impl Draft {
     /// Adds a key with a value in TOML. Returns false, and adds nothing, if the unit would be invalid.
     pub fn try_set(&mut self, key: &'static str, value: String) -> bool {
         self.settings.push((key, value));
-        // The commands may be long, and no other key depends on them.
+        // The check leaves out the commands and `env`, unless one is the new key: they may be long, and no other key
+        // depends on them.
         let is_checked =
             |(name, _): &&(&str, String)| *name == key || !["exec", "stop", "finish", "env"].contains(name);
         let lines: String = self.settings.iter().filter(is_checked).map(line).collect();

@@ -27,7 +27,7 @@ pub fn read(path: &str) -> DropIns {
     let parent = path.parent().unwrap_or(path);
     let real = fs::canonicalize(Path::new(".").join(parent)).unwrap_or_default();
     let installed = UNIT_PATH.map(Path::new);
-    // An image may have given `/run` to the user of its service.
+    // An image may have given `/run` to the user of its service, which could then add drop-ins there.
     let is_safe = |directory: &&Path| !directory.starts_with("/run") || directory.ancestors().all(protects_names);
     let safe: Vec<&Path> = installed.into_iter().filter(is_safe).collect();
     let parents = if installed.contains(&real.as_path()) { &safe[..] } else { &[parent] };

@@ -59,7 +59,7 @@ pub fn convert(file: &UnitFile, timers: &[UnitFile], names: &[String]) -> String
     timer::convert(timers, unit);
     restarts(file, kind, unit);
     timeouts(file, unit);
-    // Unlike a timer's service, a job would keep the tasks that it leaves in the background.
+    // systemd kills the processes that a timer's service leaves in the background. By default a job would keep them.
     if unit.has("schedule") && !unit.has("kill") {
         unit.set("KillMode", "kill", word("cgroup"));
     }
