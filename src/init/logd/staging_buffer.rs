@@ -21,7 +21,7 @@ use sys::{Errno, memory};
 
 /// The number of slots. Lines of pipes without a slot may be lost if logd is killed.
 const SLOT_COUNT: u64 = 1024;
-/// The size of the head, which describes the current turn.
+/// The size of the header, which describes the current turn.
 const HEADER_BYTES: u64 = 4096;
 /// The size of a slot. It begins with three numbers of 8 bytes: the index of the valid buffer, and the length of the
 /// text in each buffer. The name of its pipe follows, and then two buffers for the partial line. A page takes memory
@@ -156,7 +156,7 @@ impl Stage {
     }
 
     pub fn heartbeat(&self) -> Option<Heartbeat> {
-        // Otherwise each turn would set the access time.
+        // Only `Heartbeat::beat` may set the access time. Without `O_NOATIME` the reads of each turn would set it too.
         let _ = fcntl(&self.file, FcntlArg::F_SETFL(OFlag::O_NOATIME));
         self.file.try_clone().ok().map(Heartbeat)
     }
@@ -359,7 +359,8 @@ mod tests {
         let mark = FileState { inode: 9, size: 100 };
         first.mark(mark).expect("written");
 
-        // Killed during the commit: the new text is in the other buffer, but the old buffer is still the valid one.
+        // Killed at the end of the commit: the slot already names the buffer with the new text, but the record of the
+        // turn still names the old buffer.
         first.file.write_all_at(b"thr", slot.buffer_at(0)).expect("written");
         first.set(slot.at(), &[0]).expect("written");
         left = UnfinishedTurn {

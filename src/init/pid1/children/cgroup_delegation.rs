@@ -101,6 +101,7 @@ fn prepare_tree(root: &Path, read_only: bool) -> Result<Delegation, Reason> {
 /// affect the others. Returns the refused ones, each with its errno.
 fn enable_controllers(root: &Path, init: &Path) -> Vec<(String, i32)> {
     let text = kernel_files::read_text(root.join("cgroup.controllers")).unwrap_or_default();
+    // Each controller counts as refused, with no errno yet, until its write succeeds.
     let mut refused: Vec<(String, i32)> = controllers(&text).iter().map(|name| ((*name).to_owned(), 0)).collect();
 
     let mut immovable = BTreeSet::new();

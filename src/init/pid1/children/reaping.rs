@@ -120,6 +120,7 @@ impl Reaping {
         let unsaved = AtomicI32::new(-1);
         let fd_slot = fd_slot.unwrap_or(&unsaved);
         let mut spawned = match spawn(program, spawn_record, self.kernel.then_some(fd_slot)) {
+            // clone3, which creates the pidfd, is missing or not allowed. The loop reaps from now on.
             Err(errno) if self.kernel && !is_shortage(errno) => {
                 self.disable_kernel_reaping();
                 spawn(program, spawn_record, None)?

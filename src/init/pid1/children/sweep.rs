@@ -70,8 +70,8 @@ impl Sweep {
         self.stopped_groups.push(StoppedGroup::new(group, signal));
     }
 
-    /// Forgets the recorded stop signals. To be called if the groups kept running after them, so that the signals were
-    /// no stop.
+    /// Forgets the recorded stop signals. To be called if the groups kept running after them: those signals then do not
+    /// count as a stop.
     pub fn forget_stops(&mut self) {
         self.stopped_groups.clear();
     }

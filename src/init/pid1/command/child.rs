@@ -72,8 +72,7 @@ impl Child {
     }
 
     /// Makes `wait` end when the kernel has reaped the process. With `with_exec`, `wait` also ends at the exec of the
-    /// process. That is optional because PID 1 would wake up in the middle of the exec, and take the CPU from the
-    /// command.
+    /// process. This has a cost: PID 1 wakes up in the middle of the exec, and takes the CPU from the command.
     pub fn watch(&self, wait: &mut Wait, with_exec: bool) {
         if let Some(pidfd) = self.pidfd_number() {
             // Only the hang-up is watched, which comes when the process is reaped. The pidfd is readable earlier, while

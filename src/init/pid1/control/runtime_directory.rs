@@ -239,8 +239,8 @@ impl LockedDirectory {
         is_changed
     }
 
-    /// Whether the kernel refuses to give the directory back: PID 1 is not root, or lacks a capability.
-    fn is_lost(&self) -> bool {
+    /// Tries to take the directory back. Returns whether the kernel refuses: PID 1 is not root, or lacks a capability.
+    fn fails_to_take_back(&self) -> bool {
         let taken = OwnDirectory::take_back(&self.directory, DIRECTORY_MODE)
             .and_then(|directory| OwnDirectory::take_back(&directory.join(NOTIFY_DIR), NOTIFY_MODE));
         taken.is_err_and(|error| error.kind() == ErrorKind::PermissionDenied)
@@ -283,7 +283,7 @@ impl Node {
         }
 
         let mut former = None;
-        let is_lost = was_changed && self.runtime.held.as_ref().is_some_and(LockedDirectory::is_lost);
+        let is_lost = was_changed && self.runtime.held.as_ref().is_some_and(LockedDirectory::fails_to_take_back);
         if is_lost || !self.runtime.held.as_ref().is_some_and(LockedDirectory::is_ours) {
             match claim(self.runtime.number(), self.runtime.directory()) {
                 Ok(held) => {

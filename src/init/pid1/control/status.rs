@@ -64,7 +64,7 @@ pub struct StatusWriter {
 }
 
 impl StatusWriter {
-    /// Creates the report for `DIRECTORY/status.json`. `node` is the node's part of the document.
+    /// Creates the writer of `DIRECTORY/status.json`. `node` is the node's part of the document.
     pub fn new(directory: Option<&Path>, node: Node) -> StatusWriter {
         let [time_zone, time_zone_directory] = ["TZ", "TZDIR"].map(|name| std::env::var(name).ok());
         let node =

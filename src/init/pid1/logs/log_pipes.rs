@@ -276,6 +276,7 @@ impl LogPipes {
         let (before, after) = self.pipes.split_at_mut_checked(usual)?;
         let pipe = after.iter_mut().chain(before).find(|pipe| pipe.owner == Owner::Unit(id))?;
         let write = pipe.write.as_ref()?.as_raw_fd();
+        // The pipe belongs to PID 1's user, but a process of another user must be able to open it as `/dev/stdout`.
         if unit.attributes.changes_identity() {
             let _ = descriptor::make_world_writable(write);
         }

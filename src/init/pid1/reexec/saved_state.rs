@@ -69,6 +69,7 @@ pub struct SavedNode {
     pub stop_signalled: BTreeSet<(i32, u64)>,
     /// The signal of a sweep that is to be repeated.
     pub sweep_again: Option<Signal>,
+    /// When each signal was last logged.
     pub ignored: LogThrottle,
 }
 

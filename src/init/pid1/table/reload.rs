@@ -80,7 +80,8 @@ impl Node {
         }
 
         let table = table_files::table(&texts).map_err(Refusal::Mistakes)?;
-        // A table without units stops every unit: the file may have been read while an editor wrote it.
+        // A table without units stops every unit. It gets a warning, because the file may have been read while an
+        // editor wrote it.
         table_loader::warn_if_empty(&table, &texts);
         let skips = table.units.iter().map(|unit| skips.remove(&unit.name)).collect();
 

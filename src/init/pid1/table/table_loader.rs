@@ -104,7 +104,7 @@ impl Host {
                 &table,
                 &SpawnContext::new(self.signal_state, Vec::new(), Vec::new(), None, self.platform),
                 self.platform,
-                // The runtime directory is not cleared yet, so its switches are those of an earlier run.
+                // The runtime directory is not cleared yet, so the files in `SWITCH_DIR` are those of an earlier run.
                 None,
             )
         };
