@@ -57,7 +57,8 @@ pub use pidfd::Pidfd;
 pub use poll::Wait;
 pub use signal::{SignalSet, SignalState, Signals};
 
-// The crate `kit` links this one, whose exported symbols would then be defined twice.
+// Included by path, not through the crate `kit`: `kit` links this crate, whose exported symbols would then be defined
+// twice.
 #[cfg(test)]
 #[path = "../../../tests/kit/skip.rs"]
 mod skip;

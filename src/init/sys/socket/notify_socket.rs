@@ -20,7 +20,8 @@ impl NotifySocket {
     /// daemon that starts as root may change its user before it reports. The credentials of the sender decide whether a
     /// message is valid.
     pub fn bind(path: &Path) -> io::Result<NotifySocket> {
-        // A chmod would follow a link that has taken the socket's name in the meantime.
+        // The umask sets the mode, because a chmod would follow a link that has taken the socket's name in the
+        // meantime.
         let mask = umask(Mode::from_bits_truncate(0o111));
         let socket = UnixDatagram::bind(path);
         umask(mask);

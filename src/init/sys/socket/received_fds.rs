@@ -133,7 +133,7 @@ pub fn close_pending() {
         descriptor::close_all_except(&keeps);
         let mut byte = 0_u8;
         // SAFETY: a number, and space for a byte. The read returns when our parent has closed its copies of the
-        // sockets, which are then not the last ones.
+        // sockets. So the last close of each socket happens in this process.
         unsafe {
             libc::close(write_end);
             libc::read(read_end, (&raw mut byte).cast(), 1)

@@ -52,7 +52,7 @@ pub struct Spawned {
 }
 
 /// What a new process uses of PID 1 until its exec: the memory in which it runs and, until it has its own descriptor
-/// table, the descriptors. If this is dropped, the memory is never used again.
+/// table, the descriptors. Dropping this without `release` leaks the memory, because the process may still run in it.
 #[derive(Debug)]
 pub struct SharedWithChild {
     memory: ManuallyDrop<Stack>,

@@ -108,7 +108,7 @@ impl Daemon {
         self.remove_stale_file();
         let former = self.file_version();
         let parent = process::own_pid();
-        // PID 1 may let the kernel reap its children.
+        // This process may have inherited kernel reaping from PID 1, which would discard the exit status of its child.
         signal::disable_kernel_reaping();
 
         // SAFETY: this process has one thread and a copy of PID 1's memory. It uses no descriptor of PID 1 above 2, and

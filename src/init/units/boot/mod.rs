@@ -1,5 +1,5 @@
 //! Plans what a node needs before its first unit: mounts, devices, modules, a host name. [`plan()`] turns [`Facts`]
-//! into a list of steps without any system call; `pid1::boot` performs them.
+//! into a list of steps without any system call; `pid1::startup::boot` performs them.
 //!
 //! Every step has its own failure policy, and none ends the boot: a half-booted machine can still be inspected.
 pub mod cgroup;

@@ -276,7 +276,8 @@ impl StatementParser<'_> {
         if name.is_empty() || !name.chars().all(|letter| letter.is_alphanumeric() || "_.-[]".contains(letter)) {
             return Err(ErrorKind::NotAnAssignment);
         }
-        // Other names without a value look like a command of a shell, or like the rest of a longer value.
+        // Only such a name may stand alone, without a value. Any other looks like a command of a shell, or like the
+        // rest of a longer value.
         let may_be_alone = name != "export" && name.starts_with(|letter: char| letter.is_alphabetic() || letter == '_');
         self.copy(length);
         Ok(may_be_alone)

@@ -160,7 +160,7 @@ fn service_evidence(unit: &Unit, lifetime: Lifetime, left: Leftover<'_>) -> Opti
 
 /// The evidence in `exec` that `left` is the service.
 fn exec_evidence(unit: &Unit, left: Leftover<'_>) -> Option<Evidence> {
-    // The kernel keeps 15 bytes of a program's name.
+    // The kernel keeps only 15 bytes of a program's name, so `left.name` is compared as a prefix.
     let is_named = !left.name.is_empty() && exec_words(unit).any(|program| program.starts_with(left.name));
     if is_named {
         Some(Evidence::Named)

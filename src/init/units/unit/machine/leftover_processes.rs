@@ -273,6 +273,7 @@ impl Machine {
         };
 
         if unit.attributes.pid_file.is_some() {
+            // The process is treated as if it had sent `READY=1` before it became the main process.
             runtime.other_ready = Some(new_main.pid);
         }
         self.add_process(id, new_main.pid);

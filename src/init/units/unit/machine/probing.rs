@@ -144,6 +144,7 @@ impl Machine {
 
     /// Kills a probe that takes too long, or that is not needed any more.
     pub(crate) fn kill_probe(&mut self, id: UnitId) {
+        // `None` if the unit needs no probe any more.
         let hang_message = self.as_probed(id).map(|unit| messages::probe_hangs(&unit));
         let Some((_, runtime)) = self.unit_mut(id) else { return };
         let Probing::Runs { pid, .. } = runtime.probing else { return };

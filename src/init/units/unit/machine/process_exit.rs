@@ -282,14 +282,14 @@ impl Machine {
                                 return self.give_up(now, id, rule, why);
                             }
                         }
-                        // With `restart = "never"` there is no second failure.
+                        // With `restart = "never"` there is no second failure, so the first one counts as the limit.
                         Some(rule) if rule.then != GiveUpAction::Stay => {
                             return self.give_up(now, id, GiveUp { after: 1, ..rule }, why);
                         }
                         Some(_) | None => {}
                     }
-                    // For a supervisord.conf this is no error: expected `exitcodes` become `permanent-exit` if 0 is
-                    // not among them.
+                    // A permanent exit is no error for a program of a supervisord.conf: its expected `exitcodes` become
+                    // `permanent-exit` if 0 is not among them.
                     let level = if permanent && unit.supervisor.is_some() { Level::Info } else { Level::Error };
                     let text = messages::failed(unit, &why);
                     let because = messages::cause(unit, &why);
