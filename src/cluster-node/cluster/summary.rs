@@ -1,7 +1,7 @@
 //! What a node tells others about itself for `node-agent nodes`, and the datagrams that carry it.
 //!
-//! The datagrams travel through the tunnels, which authenticate the answering node. Pods and guests reach the mesh under
-//! a member's address, so a request also proves the cluster's key.
+//! The datagrams travel through the tunnels, which authenticate the answering node. Pods and guests reach the mesh
+//! under a member's address, so a request also proves the cluster's key.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 
@@ -179,7 +179,8 @@ impl Kubernetes {
 }
 
 impl Summary {
-    /// Sets the health and the findings. The node that asks knows by itself which members are missing.
+    /// Sets the health and the findings. Findings about missing members are left out, because the node that asks
+    /// detects those itself.
     #[must_use]
     pub fn with_findings(self, all: &Findings) -> Summary {
         let warnings = all.iter().filter(|finding| matches!(finding.kind, Kind::Etcd | Kind::Kubernetes));

@@ -81,8 +81,8 @@ fn check_entry(point: &str, disk: &WantedDisk, earlier: &WantedDisks) -> Result<
         let may_be_same = |a: &Option<String>, b: &Option<String>| a.is_none() || b.is_none() || a == b;
         let is_same_disk = disk.serial.is_some() && disk.serial == other.serial;
         let is_same_label = disk.label.is_some() && disk.label == other.label;
-        let is_formatted = disk.format || other.format;
-        let clashes_by_serial = is_same_disk && (is_formatted || may_be_same(&disk.label, &other.label));
+        let either_formats = disk.format || other.format;
+        let clashes_by_serial = is_same_disk && (either_formats || may_be_same(&disk.label, &other.label));
         let clashes_by_label = is_same_label && may_be_same(&disk.serial, &other.serial);
         if clashes_by_serial || clashes_by_label {
             return Err(Invalid::new(format!("{other_point} has this disk already"), "remove one of the two"));

@@ -148,8 +148,9 @@ impl Document {
             // reported as unreadable, so that it does not count as absent.
             for (line, content) in (first..).zip(chunk.lines()) {
                 let Some(hidden) = section_of(content) else { continue };
-                let is_role = name == Some("roles") && matches!(hidden, "k3s" | "virtual_ip");
-                if !is_role && !document.unreadable.contains(&hidden) {
+                // These two section names are also valid keys below `roles:`, where the indentation is correct.
+                let is_key_of_roles = name == Some("roles") && matches!(hidden, "k3s" | "virtual_ip");
+                if !is_key_of_roles && !document.unreadable.contains(&hidden) {
                     document.unreadable.push(hidden);
                     let invalid = Invalid::new("the section is left out", "begin its first line without a blank");
                     document.mistakes.push(Mistake::new(Some(line), hidden, invalid));

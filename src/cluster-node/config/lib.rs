@@ -94,9 +94,9 @@ impl NodeYaml {
             }
         };
 
-        let is_misplaced =
+        let may_lack_header =
             |it: &&mut Mistake| it.invalid.cause.starts_with(UNKNOWN_KEY) || syntax_mistakes.contains(it);
-        commented_section::advise(bytes, file.mistakes.iter_mut().filter(is_misplaced));
+        commented_section::advise(bytes, file.mistakes.iter_mut().filter(may_lack_header));
         file
     }
 
@@ -177,6 +177,8 @@ impl NodeYaml {
         let is_set = |variable| read(variable).is_some_and(|value| !value.trim().is_empty());
         let is_overridden = |key: &str| environment::VARIABLES.iter().any(|(name, own)| *own == key && is_set(name));
         let has_conflict = self.config.has_two_first_servers();
+        // The conflict of `expect` and `bootstrap` involves two keys. It stays a mistake for as long as it exists, even
+        // if a variable overrides one of them.
         self.mistakes.retain(|mistake| {
             if mistake.invalid == node::two_first_servers() { has_conflict } else { !is_overridden(&mistake.key) }
         });

@@ -53,7 +53,8 @@ pub enum Part {
     Disks,
     /// `roles.capabilities.k3s_binary`
     K3sBinary,
-    /// A key that a later version may know, or one such as `backup:`. A check refuses it, but a node starts without it.
+    /// An unknown key that a later version may know, or an unsupported section such as `backup:`. A check of the file
+    /// rejects it, but a node ignores it and starts.
     Ignored,
     /// Everything else, including misspelt sections.
     Node,

@@ -196,9 +196,10 @@ fn find_unshared(prefix: &str, entries: &[Entry], mistakes: &mut Vec<Mistake>) {
     for entry in entries {
         let path = format!("{prefix}{}", entry.key);
         let inner = format!("{path}.");
+        let line_has_mistake = mistakes.iter().any(|known| known.line == Some(entry.line));
         if SHARED_KEYS.iter().any(|key| key.starts_with(&inner)) {
             find_unshared(&inner, entry.value.entries(), mistakes);
-        } else if !SHARED_KEYS.contains(&path.as_str()) && mistakes.iter().all(|known| known.line != Some(entry.line)) {
+        } else if !SHARED_KEYS.contains(&path.as_str()) && !line_has_mistake {
             let remedy = format!("write it into node.yaml; cluster.yaml takes {}", SHARED_KEYS.join(", "));
             mistakes.push(Mistake::new(
                 Some(entry.line),

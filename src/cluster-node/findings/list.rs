@@ -57,6 +57,7 @@ impl Findings {
 fn heading(error: &Finding) -> Option<&'static str> {
     match error.kind {
         Kind::Agent | Kind::InvalidConfig => Some(""),
+        // With a key, only some tunnels are down. An empty key means that no tunnel works.
         Kind::Tunnel if !error.key.is_empty() => Some("unable to reach the whole mesh: "),
         Kind::Mesh | Kind::Membership | Kind::Tunnel => Some("unable to reach the mesh: "),
         Kind::Firewall => Some("unable to apply firewall.allow: "),

@@ -102,9 +102,9 @@ fn repeated_failure(unit: &UnitStatus, now: UnixTime) -> Option<&HistoryEntry> {
     // A worker may exit on purpose after some requests, so that it is started again.
     let is_intended = unit.last_exit == Some(ExitReason::Code(0)) && last_run >= MIN_RUN && !has_stop(run);
     let recovery_time = last_run.saturating_mul(2).max(MIN_RUN);
-    let is_recent = last_run <= MAX_RUN && uptime < recovery_time;
+    let may_fail_again_soon = last_run <= MAX_RUN && uptime < recovery_time;
 
-    let keeps_failing = is_repeated && is_retried && is_recent;
+    let keeps_failing = is_repeated && is_retried && may_fail_again_soon;
     if keeps_failing && !is_intended { Some(failure) } else { None }
 }
 

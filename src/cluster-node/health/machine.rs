@@ -16,9 +16,9 @@ pub(crate) fn published(paths: &Paths, config: Option<&Config>) -> Vec<Finding> 
     if let Some(disks) = &status.disks
         && disks.boot != disks.node
     {
-        let first = if paths.resolve(&disks.boot).exists() { "take the stick out, and " } else { "" };
+        let stick_advice = if paths.resolve(&disks.boot).exists() { "take the stick out, and " } else { "" };
         let disk = disks.node.display();
-        let text = format!("this node is on {disk} now: {first}reboot");
+        let text = format!("this node is on {disk} now: {stick_advice}reboot");
         all.push(Finding::warning(Kind::Install, format!("this-node-is-on-{disk}-now"), text, ""));
     }
 

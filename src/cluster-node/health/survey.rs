@@ -131,8 +131,8 @@ impl Survey {
 
     fn add_clocks(&mut self, paths: &Paths, config: Option<&Config>, depth: Depth) {
         let Ok(document) = &self.report else { return };
-        let after = config.map_or(MAX_CLOCKS_AGE, |config| config.alerts().after);
-        let max_age = if depth == Depth::Check { after.min(MAX_CLOCKS_AGE) } else { Duration::ZERO };
+        let alert_delay = config.map_or(MAX_CLOCKS_AGE, |config| config.alerts().after);
+        let max_age = if depth == Depth::Check { alert_delay.min(MAX_CLOCKS_AGE) } else { Duration::ZERO };
         self.findings.extend(clocks::finding(paths, document, max_age));
 
         if depth == Depth::Status || self.findings.iter().any(|finding| finding.kind == Kind::Clock) {

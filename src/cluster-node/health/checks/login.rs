@@ -1,6 +1,8 @@
 //! Logs in by SSH, with a throwaway key.
 //!
-//! dropbear cannot restrict a key to a source address, so the running server never gets that key: it only has to greet.
+//! dropbear cannot restrict a key to a source address, so the running server never gets that key. The check only
+//! reads its SSH banner.
+//!
 //! The login goes to a second process with the same program and arguments, in its own namespaces. That process has no
 //! interface but `lo`, and a private copy of the directory of keys, with the same owners and modes. No other process
 //! sees the key. The kernel removes everything when the first process of the namespaces ends, also after a crash.
@@ -34,7 +36,8 @@ const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
 const START_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The input of root's shell. The check sends it on stdin instead of passing a command to ssh: after a command, that
-/// shell would mistake the throwaway key for an edit by the owner.
+/// shell would mistake the throwaway key for an edit by the owner. The quotes keep an echo of the input from matching
+/// [`SHELL_OUTPUT`].
 const SHELL_INPUT: &str = "echo logged' 'in\n";
 /// The output that shows that the shell has run [`SHELL_INPUT`].
 const SHELL_OUTPUT: &str = "logged in";
