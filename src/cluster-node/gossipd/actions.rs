@@ -145,7 +145,8 @@ impl EventLoop {
                 let (name, leaves) =
                     if signal == Signal::Interrupt { ("interrupt", interrupt) } else { ("terminated", terminate) };
                 self.log(Level::Info, &format!("agent: Caught signal: {name}"));
-                if leaves && self.leave_deadline.is_none() {
+                let is_already_leaving = self.leave_deadline.is_some();
+                if leaves && !is_already_leaving {
                     self.leave_deadline = Some(now() + GRACEFUL_LEAVE_TIMEOUT);
                     self.log(Level::Info, "agent: Gracefully shutting down");
                     self.dispatch(Event::Leave);

@@ -97,7 +97,7 @@ pub fn now() -> Time {
     Time::from_nanos(boottime())
 }
 
-/// The address at which the node shows itself.
+/// The address that the node advertises to the other members.
 fn advertised(node: &Node) -> Option<SocketAddr> {
     node.serf().member(node.name())?.socket()
 }

@@ -51,7 +51,7 @@ pub fn parse(arguments: impl Iterator<Item = OsString>) -> Result<Invocation, Op
     let mut arguments = arguments.map(|argument| argument.to_string_lossy().into_owned()).peekable();
     let mut given = Vec::new();
     let mut config_files = Vec::new();
-    let mut unread = Vec::new();
+    let mut warnings = Vec::new();
 
     // Allows the same command line as `serf agent`.
     if arguments.peek().is_some_and(|first| first == "agent") {
@@ -93,13 +93,13 @@ pub fn parse(arguments: impl Iterator<Item = OsString>) -> Result<Invocation, Op
             Some(setting) => given.push(Given { setting, text: Zeroizing::new(value) }),
             // As in Serf, both options take a file or a directory.
             None if fs::metadata(&value).is_ok_and(|found| found.is_dir()) => {
-                config_files.extend(config_directory(Path::new(&value), &mut unread)?);
+                config_files.extend(config_directory(Path::new(&value), &mut warnings)?);
             }
             None => config_files.push(PathBuf::from(value)),
         }
     }
 
-    let mut settings = Settings { warnings: unread, ..Settings::default() };
+    let mut settings = Settings { warnings, ..Settings::default() };
     for path in &config_files {
         apply_file(path, &mut settings)?;
     }
@@ -113,8 +113,8 @@ pub fn parse(arguments: impl Iterator<Item = OsString>) -> Result<Invocation, Op
 }
 
 /// The files in a directory whose names end in `.json`, sorted. Warnings about likely misnamed ones are added to
-/// `unread`.
-fn config_directory(path: &Path, unread: &mut Vec<String>) -> Result<Vec<PathBuf>, OptionsError> {
+/// `warnings`.
+fn config_directory(path: &Path, warnings: &mut Vec<String>) -> Result<Vec<PathBuf>, OptionsError> {
     let unable =
         |error: std::io::Error| OptionsError::Config(format!("unable to read {}: {}", path.display(), reason(&error)));
     let mut files = Vec::new();
@@ -124,7 +124,7 @@ fn config_directory(path: &Path, unread: &mut Vec<String>) -> Result<Vec<PathBuf
         match DropIn::of(&name, ".json") {
             DropIn::Read => files.push(entry),
             DropIn::Other => {}
-            DropIn::Misnamed(right) => unread.push(drop_in::misnamed(&path.display().to_string(), &name, &right)),
+            DropIn::Misnamed(right) => warnings.push(drop_in::misnamed(&path.display().to_string(), &name, &right)),
         }
     }
     files.sort();

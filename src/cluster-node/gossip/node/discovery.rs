@@ -94,7 +94,8 @@ impl Discovery {
         self.seq == Some(seq)
     }
 
-    /// Restarts discovery with the initial delays. Called when this node has lost all other members.
+    /// Restarts discovery with the initial delays. Called when this node has lost all other members. It does nothing
+    /// if no ping is scheduled, or if the initial pings are not over yet.
     pub fn restart(&mut self, now: Time) {
         if self.due.is_some() && self.pings > INITIAL_PING_DELAYS.len() {
             self.pings = 0;

@@ -63,7 +63,7 @@ pub enum Event<'a> {
         /// The response.
         payload: Vec<u8>,
     },
-    /// The result of an [`Action::Keyring`]. The node then answers whoever requested the change of the keys.
+    /// The result of an [`Action::Keyring`]. The node then answers the request that caused the operation.
     KeysSaved {
         /// The id of the operation, from [`Action::Keyring`]. It is not an encryption key.
         key: u64,

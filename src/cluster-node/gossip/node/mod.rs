@@ -48,7 +48,7 @@ use peer_connection::{PeerConnection, Purpose};
 use refusals::{Refusals, kind, topic};
 use replay_filter::ReplayFilter;
 use seeds::Seeds;
-use swim::Event as swim_event;
+use swim::Event as SwimEvent;
 use unknown_node::UnknownNode;
 
 /// Number of past log lines that a new monitor gets.
@@ -222,7 +222,7 @@ impl Node {
                 self.join_seeds_if_due(now);
                 self.discover_if_due(now);
                 self.join_unknown_node(now);
-                self.swim.handle(now, swim_event::Tick, rng, &mut self.serf);
+                self.swim.handle(now, SwimEvent::Tick, rng, &mut self.serf);
                 self.serf.tick(now);
             }
             Event::Datagram { from, bytes } => self.datagram(now, from, bytes, rng),
@@ -236,7 +236,7 @@ impl Node {
                 }
             }
             Event::PortUnreachable { to } => {
-                self.swim.handle(now, swim_event::PortUnreachable { to }, rng, &mut self.serf);
+                self.swim.handle(now, SwimEvent::PortUnreachable { to }, rng, &mut self.serf);
             }
             Event::Disconnected { conn_id, why, refused } => {
                 if self.sessions.contains_key(&conn_id) {
@@ -276,7 +276,7 @@ impl Node {
     }
 
     /// The next action to perform.
-    #[expect(clippy::should_implement_trait, reason = "after an end there may be more, once something else happens")]
+    #[expect(clippy::should_implement_trait, reason = "unlike an iterator, it yields more after `None`")]
     pub fn next(&mut self) -> Option<Action> {
         self.actions.pop_front()
     }
@@ -378,7 +378,7 @@ impl Node {
             if self.lan.is_own(auth_tag) {
                 return;
             }
-            if !self.replay_filter.is_new(auth_tag) {
+            if !self.replay_filter.insert(auth_tag) {
                 return self.refuse(now, kind(Refusal::Replayed), Some(from), &Refusal::Replayed.to_string());
             }
         }
@@ -391,7 +391,7 @@ impl Node {
                     if let Message::Ping(ping) = &message {
                         self.record_unknown_sender(now, ping);
                     }
-                    self.swim.handle(now, swim_event::Message { from, message }, rng, &mut self.serf);
+                    self.swim.handle(now, SwimEvent::Message { from, message }, rng, &mut self.serf);
                 }
             }
         }
@@ -450,11 +450,11 @@ impl Node {
         match output {
             Output::Send { to, bytes } => self.send(to, None, &[Message::User(bytes).encode()], rng),
             Output::Join { node, to } => self.connect(now, to, Purpose::Rejoin(node), None, None),
-            Output::Meta(meta) => self.swim.handle(now, swim_event::UpdateMeta(meta), rng, &mut self.serf),
+            Output::Meta(meta) => self.swim.handle(now, SwimEvent::UpdateMeta(meta), rng, &mut self.serf),
             Output::Relocate(to) => {
-                self.swim.handle(now, swim_event::Relocate { to, within }, rng, &mut self.serf);
+                self.swim.handle(now, SwimEvent::Relocate { to, within }, rng, &mut self.serf);
             }
-            Output::Leave => self.swim.handle(now, swim_event::Leave { within }, rng, &mut self.serf),
+            Output::Leave => self.swim.handle(now, SwimEvent::Leave { within }, rng, &mut self.serf),
             Output::Left => self.left(),
             Output::Event(event) => {
                 self.log(Level::Debug, format!("agent: Received event: {}", event_label(&event)));

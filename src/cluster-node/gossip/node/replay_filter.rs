@@ -13,7 +13,7 @@ pub struct ReplayFilter(Vec<u64>);
 
 impl ReplayFilter {
     /// Stores the tag of a message. Returns false if it was stored already, which means a replay: tags are unique.
-    pub fn is_new(&mut self, tag: &AuthTag) -> bool {
+    pub fn insert(&mut self, tag: &AuthTag) -> bool {
         let bits = u128::from_be_bytes(*tag);
         let upper_half = (bits >> 64) as u64;
         let lower_half = bits as u64;
@@ -39,11 +39,11 @@ mod tests {
         };
         let few = 100;
 
-        assert!((0..few).all(|number| filter.is_new(&tag(number))));
-        let detected = (0..few).rev().filter(|number| !filter.is_new(&tag(*number))).count();
+        assert!((0..few).all(|number| filter.insert(&tag(number))));
+        let detected = (0..few).rev().filter(|number| !filter.insert(&tag(*number))).count();
         assert!(detected > 90, "{detected}: few share a slot");
 
-        assert!((few..100_000).all(|number| filter.is_new(&tag(number))));
+        assert!((few..100_000).all(|number| filter.insert(&tag(number))));
         assert_eq!(filter.0.len(), FILTER_SLOTS);
     }
 }

@@ -90,7 +90,7 @@ impl Seeds {
     }
 
     /// Records that a push/pull has succeeded.
-    pub fn exchanged(&mut self) {
+    pub fn record_push_pull(&mut self) {
         self.exchanged = true;
     }
 
@@ -111,6 +111,7 @@ impl Node {
         if self.seeds.tries > 0 && self.seeds.exchanged && all_answered && !self.is_alone() {
             // This node has other members, and every seed has answered: the seeds are checked again later.
             self.seeds.backoff = self.seeds.interval;
+            // Resets the backoff of `retry_delay`. 0 would mean that there has been no attempt yet.
             self.seeds.tries = 1;
             self.seeds.due = Some(now + MAX_REJOIN_INTERVAL.max(self.seeds.interval));
             return;
@@ -231,7 +232,8 @@ impl Node {
             return;
         }
 
-        let pause = if joined == 0 && (alone || !seeds.exchanged) {
+        let depends_on_seeds = alone || !seeds.exchanged;
+        let pause = if joined == 0 && depends_on_seeds {
             // Only a node that has never joined gives up. An earlier success proves that the seeds are valid.
             let is_out_of_attempts = seeds.max_tries > 0 && seeds.tries >= seeds.max_tries;
             if is_out_of_attempts && alone && !seeds.exchanged {

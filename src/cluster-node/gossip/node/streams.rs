@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::join::{Attempt, StreamError};
 use super::peer_connection::{Awaiting, PeerConnection, Purpose};
-use super::{Action, ConnectionId, Node, swim_event};
+use super::{Action, ConnectionId, Node, SwimEvent};
 use crate::problem::{Cause, Problem};
 use crate::rpc::Level;
 use crate::swim::{Delegate, Outcome, ProbeId};
@@ -128,7 +128,7 @@ impl Node {
         match &mut peer.awaiting {
             Awaiting::InboundRequest(incoming) => match incoming.feed(bytes, &layers) {
                 Ok(None) => {}
-                Ok(Some(_)) if incoming.seal().is_some_and(|seal| !self.replay_filter.is_new(seal)) => {
+                Ok(Some(_)) if incoming.seal().is_some_and(|auth_tag| !self.replay_filter.insert(auth_tag)) => {
                     self.refuse_stream(now, conn_id, Refusal::Replayed, rng);
                 }
                 Ok(Some(request)) => self.handle_request(now, conn_id, request, rng),
@@ -239,7 +239,7 @@ impl Node {
     /// Merges the state of another node.
     fn merge(&mut self, now: Time, theirs: PushPull, rng: &mut dyn Rng) -> Result<(), String> {
         self.swim.merge(now, theirs, rng, &mut self.serf).map_err(|cause| cause.to_string())?;
-        self.seeds.exchanged();
+        self.seeds.record_push_pull();
         Ok(())
     }
 
@@ -279,7 +279,7 @@ impl Node {
                     Err(_) if peer.refused => Outcome::Refused,
                     Err(_) => Outcome::Silent,
                 };
-                let event = swim_event::StreamPinged { probe, outcome };
+                let event = SwimEvent::StreamPinged { probe, outcome };
                 self.swim.handle(now, event, rng, &mut self.serf);
             }
         }

@@ -62,6 +62,7 @@ pub enum Event {
         coalesce: bool,
     },
     Query {
+        /// The local id of the query, which is needed to respond to it. It is not an encryption key.
         key: u64,
         /// The time after which responses are refused.
         until: Time,

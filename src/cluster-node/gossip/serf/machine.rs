@@ -185,7 +185,7 @@ impl Serf {
     }
 
     /// The next action for the node; call it until it returns `None`.
-    #[expect(clippy::should_implement_trait, reason = "as the other machines have it")]
+    #[expect(clippy::should_implement_trait, reason = "unlike an iterator, it yields more after `None`")]
     pub fn next(&mut self) -> Option<Output> {
         if let Some(snapshot) = &mut self.snapshot {
             self.out.extend(snapshot.take().into_iter().map(Output::Snapshot));

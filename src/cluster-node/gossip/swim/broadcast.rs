@@ -93,7 +93,7 @@ impl Queue {
             let Some((rank, broadcast)) = ranks.next() else { break };
             if broadcast.bytes.len() > free {
                 // Continue with the largest message that fits among those sent equally often. If none fits, continue
-                // with those sent once more.
+                // with those sent once more. The highest ticket sorts first among messages of the same size.
                 let first_fitting =
                     Rank { is_urgent: rank.is_urgent, sent: rank.sent, ..Rank::new(free, Ticket(u64::MAX)) };
                 ranks = self.waiting.range(first_fitting..);

@@ -83,7 +83,7 @@ impl DeadNotices {
     }
 
     /// Counts a correction. Returns false if there were too many in this interval.
-    fn may_correct(&mut self, now: Time, every: Duration) -> bool {
+    fn try_count_correction(&mut self, now: Time, every: Duration) -> bool {
         if now.since(self.interval_start) >= every {
             self.interval_start = now;
             self.corrections = 0;
@@ -139,7 +139,7 @@ impl Swim {
         let Some(member) = self.member(name).filter(|member| member.state.is_gone()) else { return };
         let part = dead_notice(member, &self.my_name());
         let node_pmax = member.protocol_max();
-        if self.dead_notices.may_correct(cx.now, self.config.profile.probe_interval) {
+        if self.dead_notices.try_count_correction(cx.now, self.config.profile.probe_interval) {
             self.send(self.route_to(Some(name), to), Some(node_pmax), vec![part]);
         }
     }
@@ -149,25 +149,25 @@ impl Swim {
     pub(super) fn correct_accuser(
         &mut self,
         cx: &mut Context,
-        to: SocketAddr,
-        from: &Name,
+        sender: SocketAddr,
+        accuser_name: &Name,
         node: &Name,
         incarnation: u32,
     ) {
         let Some(member) = self.member(node) else { return };
-        if member.state != State::Alive || incarnation >= member.incarnation || from == node {
+        if member.state != State::Alive || incarnation >= member.incarnation || accuser_name == node {
             return;
         }
 
-        let Some(accuser) = self.member(from) else { return };
-        if self.route(accuser) != Some(to) {
+        let Some(accuser) = self.member(accuser_name) else { return };
+        if self.route(accuser) != Some(sender) {
             return;
         }
 
         let alive = Message::Alive(member.alive(member.incarnation)).encode();
         let node_pmax = accuser.protocol_max();
-        if self.dead_notices.may_correct(cx.now, self.config.profile.probe_interval) {
-            self.send(to, Some(node_pmax), vec![alive]);
+        if self.dead_notices.try_count_correction(cx.now, self.config.profile.probe_interval) {
+            self.send(sender, Some(node_pmax), vec![alive]);
         }
     }
 }

@@ -164,7 +164,7 @@ impl Swim {
     }
 
     /// The next action to perform. Call it until it returns `None`.
-    #[expect(clippy::should_implement_trait, reason = "a machine that answers nothing now may answer again")]
+    #[expect(clippy::should_implement_trait, reason = "unlike an iterator, it yields more after `None`")]
     pub fn next(&mut self) -> Option<Action> {
         let action = self.actions.pop_front();
         if let Some(Action::Warn(_)) = action {

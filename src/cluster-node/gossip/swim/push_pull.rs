@@ -99,7 +99,8 @@ impl Swim {
         // same rounds.
         let offset = if self.quiet_rounds == ROUNDS_AFTER_CHANGE { rng.below(REST_FACTOR) } else { 0 };
         self.quiet_rounds += 1 + offset;
-        self.quiet_rounds > ROUNDS_AFTER_CHANGE && !self.quiet_rounds.is_multiple_of(REST_FACTOR)
+        let is_at_rest = self.quiet_rounds > ROUNDS_AFTER_CHANGE;
+        is_at_rest && !self.quiet_rounds.is_multiple_of(REST_FACTOR)
     }
 
     /// Starts a push/pull with a random member.

@@ -166,6 +166,7 @@ impl Swim {
             return self.refute(alive.incarnation);
         }
 
+        // A node that takes over a name at another address counts its own incarnations, which may be lower.
         if alive.incarnation <= member.incarnation && !moved {
             return;
         }
@@ -189,7 +190,8 @@ impl Swim {
 
     /// Broadcasts and reports a member that has joined or is alive again.
     fn arrived(&mut self, cx: &mut Context, member: Member) {
-        if self.table.present_others() == 1 {
+        let was_alone = self.table.present_others() == 1;
+        if was_alone {
             self.resume(cx.now);
         }
         if let Some(slot) = self.table.find(&member.name) {

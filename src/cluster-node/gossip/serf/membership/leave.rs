@@ -78,8 +78,7 @@ impl Serf {
         let is_sent = ticket.is_none_or(|ticket| self.queues.was_disseminated(ticket, self.members.len()));
         let is_alone = self.members.present() <= 1;
         if is_sent || is_alone {
-            // `leave_memberlist` computes its deadline from the current time, which not every caller knows. The
-            // deadline of the intent is passed instead.
+            // Not every caller knows the current time, so the next timeout starts at the deadline of the intent.
             self.leave_memberlist(until);
         }
     }
@@ -110,9 +109,9 @@ impl Serf {
         }
     }
 
-    /// Requests that memberlist leaves.
-    fn leave_memberlist(&mut self, now: Time) {
-        self.leave = Leave::Memberlist { until: now + self.config.broadcast_timeout };
+    /// Requests that memberlist leaves. The timeout of this step counts from `timeout_start`.
+    fn leave_memberlist(&mut self, timeout_start: Time) {
+        self.leave = Leave::Memberlist { until: timeout_start + self.config.broadcast_timeout };
         self.out.push_back(Output::Leave);
     }
 }
@@ -134,7 +133,7 @@ mod tests {
         assert_eq!(drain(&mut serf), vec![]);
         assert_eq!(serf.deadline(), Some(at(5000)));
 
-        // Two members: each message is sent four times.
+        // In a cluster of two, a broadcast is sent four times. The leave goes on only after the last of them.
         let intent = LeaveIntent { ltime: 1, node: "me".into(), prune: false };
         for round in 0..4 {
             assert_eq!(drain(&mut serf), [], "{round}");

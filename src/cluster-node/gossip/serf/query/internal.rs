@@ -96,7 +96,8 @@ impl Serf {
         }
     }
 
-    /// Responds to a query about keys with the result of the keyring operation that it requested.
+    /// Responds to a query about keys with the result of the keyring operation that it requested. `key` is the local
+    /// id of the query, not an encryption key.
     pub fn key_changed(&mut self, now: Time, key: u64, outcome: KeyOutcome) {
         let Some(received) = self.received_queries.remove(&key) else { return };
         let response = match outcome {
@@ -118,7 +119,8 @@ impl Serf {
     fn send_keys(&mut self, now: Time, received: &ReceivedQuery, mut response: KeyResponse) {
         let all = response.keys.as_ref().map_or(0, Vec::len);
 
-        // Drop keys from the end until the encoded response fits.
+        // Drop keys from the end until the encoded response fits. The loop decrements first, so a truncated list has
+        // at most `MAX_LISTED_KEYS` keys.
         let mut packed = self.key_response(received, &response);
         let mut shown = all.min(MAX_LISTED_KEYS + 1);
         while !self.fits_size_limit(&packed) && shown > 0 {

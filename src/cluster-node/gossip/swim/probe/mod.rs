@@ -28,6 +28,7 @@ pub(super) struct Probe {
     incarnation: u32,
     sent: Time,
     stage: Stage,
+    /// The deadline of the whole probe, including the indirect stage.
     until: Time,
 }
 
@@ -35,7 +36,8 @@ pub(super) struct Probe {
 enum Stage {
     /// Only the target was pinged. Indirect pings follow at `until`.
     Direct { until: Time },
-    /// Indirect pings were requested, and a TCP ping may be in progress.
+    /// Indirect pings were requested, and a TCP ping may be in progress. `stream` is the result of that ping, and
+    /// `Silent` until there is one.
     Indirect { nacks_wanted: u32, nacks: u32, stream: Outcome },
 }
 
