@@ -35,12 +35,12 @@ pub enum Relocation {
     },
 }
 
-/// Compares the address `now` with `last_address`, with which k3s was last started. `etcd`: whether this node has an
-/// etcd database.
-pub fn relocation(role: Role, last_address: Option<Ipv4Addr>, now: Ipv4Addr, etcd: bool) -> Relocation {
+/// Compares the `current` address with `last_address`, with which k3s was last started. `etcd`: whether this node has
+/// an etcd database.
+pub fn relocation(role: Role, last_address: Option<Ipv4Addr>, current: Ipv4Addr, etcd: bool) -> Relocation {
     match last_address {
-        Some(from) if from != now && role == Role::Server && etcd => Relocation::Stranded { from },
-        Some(from) if from != now => Relocation::Restart { from },
+        Some(from) if from != current && role == Role::Server && etcd => Relocation::Stranded { from },
+        Some(from) if from != current => Relocation::Restart { from },
         Some(_) | None => Relocation::Settled,
     }
 }

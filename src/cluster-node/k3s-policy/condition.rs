@@ -73,7 +73,7 @@ impl Condition {
     /// shows no living server.
     pub fn unanswered(node: &str, error: &api::Error, lacks_server: bool) -> Condition {
         if error.status() == Some(api::Status::NodeNotFound) {
-            // A new Node gets another range of addresses, so the pods have to restart with k3s.
+            // The advice restarts the pods as well as k3s, because a new Node gets another range of pod addresses.
             return Condition::not_ready(format!(
                 "Kubernetes has no Node {node}; if it was deleted, 'initctl restart k3s-pods' registers it again"
             ));

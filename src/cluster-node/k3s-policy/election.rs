@@ -113,9 +113,9 @@ pub fn step(own: &Server, others: &[Server], is_stable: bool) -> Step {
 
     let leader = all().min_by_key(|server| (Reverse(votes_for(server.id_prefix())), &server.id)).unwrap_or(own);
     let count = votes_for(leader.id_prefix());
-    let first = &leader.name;
+    let leader_name = &leader.name;
     if count >= needed {
-        return Step::Wait(format!("{first} has all {needed} votes and begins the cluster"));
+        return Step::Wait(format!("{leader_name} has all {needed} votes and begins the cluster"));
     }
 
     let undecided = || all().filter(|server| server.ballot.vote.is_none());
@@ -123,7 +123,7 @@ pub fn step(own: &Server, others: &[Server], is_stable: bool) -> Step {
     let unseen = needed.saturating_sub(all().count());
     let max_possible_votes = count + undecided().count() + unseen;
     if max_possible_votes < needed {
-        return Step::Wait(format!("the votes are split, and {first} has {count} of {needed}; {REMEDY}"));
+        return Step::Wait(format!("the votes are split, and {leader_name} has {count} of {needed}; {REMEDY}"));
     }
 
     let missing = match (names(undecided()), unseen) {
@@ -131,7 +131,7 @@ pub fn step(own: &Server, others: &[Server], is_stable: bool) -> Step {
         (names, unseen) if names.is_empty() => format!("{unseen} that gossip does not show"),
         (names, unseen) => format!("{names}, and {unseen} that gossip does not show"),
     };
-    Step::Wait(format!("{first} has {count} of {needed} votes; missing: {missing}"))
+    Step::Wait(format!("{leader_name} has {count} of {needed} votes; missing: {missing}"))
 }
 
 fn names<'a>(servers: impl Iterator<Item = &'a Server>) -> String {

@@ -1,5 +1,5 @@
-//! Gives k3s's CoreDNS and Traefik two replicas on different nodes, unless the owner has configured them. Several servers
-//! may do so at once.
+//! Gives k3s's CoreDNS and Traefik two replicas on different nodes, unless the owner has configured them. Several
+//! servers may do so at once.
 //!
 //! CoreDNS is changed by a patch of its Deployment. The patch lasts, because k3s applies its manifest at each start as
 //! a three-way merge, which keeps the fields that the manifest lacks. Traefik is changed by a HelmChartConfig instead:
@@ -166,7 +166,7 @@ impl Addons {
 }
 
 /// Whether the object comes from k3s's bundled manifest, which has the same name as the object. An owner's replacement
-/// always has another file name, because k3s's option `disable` would otherwise delete it.
+/// always has another file name, because k3s's option `disable` deletes the file with the bundled name.
 fn is_from_manifest(object: &Metadata) -> bool {
     object.annotations.get(MANIFEST_ANNOTATION) == Some(&object.name)
 }
@@ -175,7 +175,7 @@ fn has_values(fields: &SpecFields) -> bool {
     [&fields.values_content, &fields.values, &fields.values_secrets, &fields.set].iter().any(|it| it.is_some())
 }
 
-/// Whether a server has written one of the fields that `selects` looks for.
+/// Whether node-agent on a server ([`FIELD_MANAGER`]) has written one of the fields that `selects` looks for.
 fn is_set_by_server(object: &Metadata, selects: impl Fn(&SpecFields) -> bool) -> bool {
     object.managed_fields.iter().any(|entry| entry.manager == FIELD_MANAGER && selects(&entry.fields.spec))
 }

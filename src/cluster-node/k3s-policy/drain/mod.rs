@@ -192,8 +192,8 @@ pub struct Drain {
 }
 
 impl Drain {
-    /// Begins a drain of `node`, and returns it with its first action. It ends after `within` at the latest. Before a stop
-    /// of the node, pods that use their grace period may prolong it to `limit`.
+    /// Begins a drain of `node`, and returns it with its first action. It ends after `within` at the latest. Before a
+    /// stop of the node, pods that use their grace period may prolong it to `limit`.
     pub fn start(node: &str, purpose: Purpose, within: Duration, limit: Duration) -> (Drain, Action) {
         let drain = Drain {
             node: node.to_owned(),
@@ -313,11 +313,13 @@ impl Drain {
                 return Action::Finish(Outcome { is_alone: true, ..Outcome::default() });
             }
             // The node was uncordoned during its removal: another server may have cancelled the removal. It is not
-            // cordoned again, because nothing would undo that second cordon.
+            // cordoned again, because nothing would undo that second cordon. `last_success` is only set after the node
+            // was seen cordoned.
             Some(own) if !own.spec.unschedulable && self.purpose == Purpose::Removal && self.last_success.is_some() => {
                 return Action::Finish(self.outcome(Some("the node was uncordoned".to_owned())));
             }
             Some(own) if !own.spec.unschedulable && now < self.within => return Action::Cordon(Box::new(own.clone())),
+            // It is too late to cordon the node. `observe` ends the drain once the deadline has passed.
             Some(own) if !own.spec.unschedulable => return self.observe(now, Duration::ZERO),
             Some(_) => {}
         }
@@ -357,6 +359,7 @@ impl Drain {
             match self.tracked.get_mut(&uid) {
                 Some(tracked) => tracked.pod = pod,
                 None => {
+                    // A placeholder until `decide` runs. Its text is reported if the drain ends before that.
                     let verdict = Verdict::Wait("the time is over".to_owned());
                     self.tracked.insert(uid, Tracked { pod, verdict, asked: None, refusal: None, is_removed: false });
                 }

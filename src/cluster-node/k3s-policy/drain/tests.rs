@@ -1,5 +1,5 @@
-//! Runs the drain against a simulated cluster: fixed cases, and seeded ones with slow pods, PodDisruptionBudgets, an API
-//! that fails, and interruptions.
+//! Runs the drain against a simulated cluster: fixed cases, and seeded ones with slow pods, PodDisruptionBudgets, an
+//! API that fails, and interruptions.
 
 use std::time::Duration;
 
@@ -63,7 +63,7 @@ struct World {
     apps: Vec<App>,
     /// The index is a pod's uid.
     pods: Vec<Pod>,
-    /// When the API fails. A write in the first second is performed, and its answer is lost.
+    /// When the API fails. A write in the first second of the outage is performed, but its answer is lost.
     outage: std::ops::Range<u64>,
     hides_other_pods: bool,
     /// The grace period of all pods.

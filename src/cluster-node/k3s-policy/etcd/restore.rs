@@ -223,6 +223,7 @@ impl View {
     /// The latest restore that this node has yet to follow, and a server that announces it.
     fn newer(&self) -> Option<(&Server, Mark)> {
         let marks = self.servers.iter().filter_map(|server| Some((server, server.mark?)));
+        // Within one epoch, a mark of the completed restore (`after` is set) is preferred.
         marks.filter(|(_, mark)| self.must_follow(mark)).max_by_key(|(_, mark)| (mark.epoch, mark.after.is_some()))
     }
 
@@ -268,6 +269,7 @@ impl View {
         {
             return Step::GiveUp(format!("{} has begun a later restore", server.name));
         }
+        // This entry exists once the restore has failed `MAX_FAILURES` times.
         if let Some(cause) = intent.failures.get(usize::from(MAX_FAILURES) - 1) {
             return Step::GiveUp(cause.clone());
         }
