@@ -17,12 +17,12 @@ use upkeep::backup::node_restore::{Intent, Item, Stage};
 pub(crate) fn cancel(host: &Host) -> base::Result<String> {
     let paths = &host.paths;
     let runs_k3s = host.config_or_warn().is_none_or(|config| config.is_k3s_enabled());
-    let has_begun = !node_restore::pending_path(paths).exists();
+    let has_adopted_settings = !node_restore::pending_path(paths).exists();
     let has_missing_files = |intent: &Intent| intent.items.iter().any(Item::is_missing);
 
     match FILE.read(paths) {
         Ok(None | Some(Intent { stage: Stage::Done, .. })) => Err("none is under way".into()),
-        Ok(Some(intent)) if has_missing_files(&intent) && (has_begun || runs_k3s) => give_up_files(paths),
+        Ok(Some(intent)) if has_missing_files(&intent) && (has_adopted_settings || runs_k3s) => give_up_files(paths),
         Ok(Some(intent)) if runs_k3s => {
             Ok(format!("no file is missing, so the restore goes on: {}\n", refusal_advice(paths, &intent.name)))
         }

@@ -102,7 +102,7 @@ impl Successor<'_> {
             self.store()?;
         }
 
-        placement::remove_or_warn(&etcd_stage(self.paths));
+        placement::remove_or_warn(&etcd_staging_directory(self.paths));
         info!("this node is the successor of {name}");
         Ok(Progress::Next(Stage::Done))
     }
@@ -180,8 +180,8 @@ impl Successor<'_> {
         placement::adopt_former_stage(&fetched).map_err(unwritable)?;
 
         if item.is_fetched() {
-            // The download may be gone, because `restore --volume` uses the same stage. Unless its files have reached
-            // the target, the item is fetched again.
+            // The download may be gone, because `restore --volume` uses the same staging directory. Unless its files
+            // have reached the target, the item is fetched again.
             if !fetched.exists() && (item.replaces || !placement::has_any_file(&target).map_err(unwritable)?) {
                 item.state = ItemState::Wanted;
                 return Ok(());
@@ -276,11 +276,11 @@ impl Successor<'_> {
     fn fetch_etcd(&self) -> base::Result<()> {
         let snapshot = self.intent.etcd.as_ref().ok_or("its backups have no snapshot of etcd")?;
         let settings = self.settings()?;
-        let stage = etcd_stage(self.paths);
+        let staging = etcd_staging_directory(self.paths);
         let restic = Restic::new(self.paths, &settings, Some(self.lock))?;
         restic.probe()?;
 
-        download::fetch(&restic, self.lock, snapshot, &stage.join("etcd")).map_err(|failure| match failure {
+        download::fetch(&restic, self.lock, snapshot, &staging.join("etcd")).map_err(|failure| match failure {
             Failure::Damaged(_) | Failure::TooLarge => {
                 let cause = Error::from(failure);
                 let name = &self.intent.name;
@@ -288,12 +288,12 @@ impl Successor<'_> {
             }
             failure => format!("etcd: {}", Error::from(failure)),
         })?;
-        k3s::etcd::restore_saved(self.paths, &stage.join("etcd"))?;
+        k3s::etcd::restore_saved(self.paths, &staging.join("etcd"))?;
         Ok(())
     }
 
     fn restore_etcd(&self) -> base::Result<Progress> {
-        let is_restored = k3s::etcd::restore_saved(self.paths, &etcd_stage(self.paths).join("etcd"))?;
+        let is_restored = k3s::etcd::restore_saved(self.paths, &etcd_staging_directory(self.paths).join("etcd"))?;
         if is_restored {
             Ok(Progress::Next(Stage::Done))
         } else {
@@ -302,7 +302,7 @@ impl Successor<'_> {
     }
 }
 
-pub(super) fn etcd_stage(paths: &Paths) -> PathBuf {
+pub(super) fn etcd_staging_directory(paths: &Paths) -> PathBuf {
     node_restore::directory(paths).join(".restoring")
 }
 

@@ -9,7 +9,7 @@ use zeroize::Zeroizing;
 
 use super::download::{self, Failure};
 use super::lock::{Lock, is_this_node};
-use super::node_restore::etcd_stage;
+use super::node_restore::etcd_staging_directory;
 use super::plan::{Plan, shared_advice};
 use super::repository::{Repository, own_id};
 use super::restic::Restic;
@@ -67,7 +67,8 @@ pub(crate) fn submit(paths: &Paths, config: &Config, settings: Settings, request
     let earlier = node_restore::unfinished(paths);
     if let Some(intent) = &earlier {
         let is_same = intent.name == request.name && *request.at == At::Latest && request.from.is_none();
-        if is_same && (intent.is_new_cluster != request.is_new_cluster || intent.stage == Stage::Etcd) {
+        let keeps_progress = intent.is_new_cluster != request.is_new_cluster || intent.stage == Stage::Etcd;
+        if is_same && keeps_progress {
             return amend(paths, config, intent.clone(), request, lock);
         }
         if intent.stage == Stage::Etcd {
@@ -214,7 +215,7 @@ fn prepare(
         .map_err(|error| format!("{}: {}", node_restore::directory(paths).display(), reason(&error)).into())
 }
 
-/// Changes only `--new-cluster` of a restore that is under way.
+/// Continues the restore that is under way. Only `--new-cluster` changes, and only before the restore of etcd begins.
 fn amend(paths: &Paths, config: &Config, mut intent: Intent, request: &RestoreRequest, lock: Lock) -> base::Result<()> {
     if intent.stage < Stage::Etcd {
         intent.is_new_cluster = request.is_new_cluster;
@@ -352,7 +353,7 @@ fn store(paths: &Paths, intent: &Intent, saved: &Saved, node_yaml: &[u8], state:
         files::replace(&file, token.as_str(), true, Location::State)?;
     }
 
-    files::ignore_missing(fs::remove_dir_all(etcd_stage(paths)))?;
+    files::ignore_missing(fs::remove_dir_all(etcd_staging_directory(paths)))?;
     let settings = node_restore::directory(paths).join("settings");
     files::ignore_missing(fs::remove_dir_all(&settings))?;
     fs::rename(draft(paths).join("settings"), settings)?;

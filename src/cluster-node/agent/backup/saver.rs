@@ -98,8 +98,9 @@ impl<'a> Saver<'a> {
         let synced = placement::sync(Path::new(self.path));
         let kind_if_unchanged = if synced.is_ok() { Kind::Complete } else { Kind::Live };
 
-        // For the same reason, a parent of the kind `Live` may have old bytes of a file that looks unchanged. So a copy
-        // that is based on such a parent is never accepted as complete: it is made again from the complete parent.
+        // Because a write may leave the timestamps as they are, a parent of the kind `Live` may have old bytes of a
+        // file that looks unchanged. So a copy that is based on such a parent is never accepted as complete: it is made
+        // again from the complete parent.
         if is_busy && self.was_live() {
             let copy = self.copy(self.last, before, Kind::Live, kind_if_unchanged)?;
             if copy.kind != Kind::Complete {

@@ -38,8 +38,8 @@ impl Tree {
         while let Some(directory) = pending.pop() {
             // A part that cannot be walked counts as a file that has changed.
             if tree.read(&directory, top, found.dev(), &mut pending).is_err() {
-                // The uptime differs at each walk, and so the digest does too.
                 tree.contents.files += 1;
+                // The uptime differs at each walk, and so the digest does too.
                 tree.contents.digest ^= clock::clocks().boot().millis();
             }
         }

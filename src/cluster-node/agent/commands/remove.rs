@@ -140,8 +140,9 @@ impl<'a> Job<'a> {
         }
 
         if !self.is_own {
+            let dry_run = true;
             for id in &self.ids {
-                key_change::record(self.paths, &self.command(id, true))?;
+                key_change::record(self.paths, &self.command(id, dry_run))?;
             }
         } else if !self.args.force && !before.absent_majority.is_empty() {
             return Err(unchanged(Refused::Isolated(before.absent_majority.clone())));

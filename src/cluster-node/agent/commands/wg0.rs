@@ -22,7 +22,7 @@ pub fn command(paths: &Paths, down: bool, userspace: bool) -> Result<(), Failure
 
     if down {
         network::wg::down(&settings)?;
-        // Pods and listening sockets outlive a restart of the unit, so their rules do, too.
+        // The rules stay during a restart of the unit, because pods and listening sockets outlive it.
         if std::env::var(REASON_VARIABLE).as_deref() != Ok(Reason::Restart.word()) {
             firewall::remove(paths);
             if let Err(error) = network::wg::forwarding::restore_host_ipv6(&paths.ipv6_forwarding_mark()) {

@@ -38,7 +38,8 @@ pub(super) fn start_test(problem: &Problem, reasons: &watch::Sender<Reasons>) {
 async fn test(port: Port, reasons: watch::Sender<Reasons>) {
     for failures in 1..=MAX_FAILURES {
         sleep(RETRY_INTERVAL).await;
-        if reasons.is_closed() {
+        let has_no_receiver = reasons.is_closed();
+        if has_no_receiver {
             break;
         }
 

@@ -25,8 +25,8 @@ const FORMER_NAME_LIFETIME: Duration = Duration::from_secs(30);
 impl Agent<'_> {
     /// Updates all outputs at the end of an iteration of the event loop.
     pub(super) async fn publish(&mut self, device_failed: bool, new_members: bool) {
-        // `last_message` has the last problem that `log_once` has logged.
-        if !device_failed && !self.outputs.last_message.is_empty() {
+        let has_logged_problem = !self.outputs.last_message.is_empty();
+        if !device_failed && has_logged_problem {
             self.outputs.last_message.clear();
             info!("{} is up, and its peers are up to date", self.interface);
         }

@@ -50,16 +50,16 @@ pub(crate) enum Step {
     Install,
 }
 
-/// Installs an image. An unattended install is also recorded for a soak, the period in which the machine runs the image
-/// before others get it. The record is written first, because a power cut after the install boots the image.
+/// Installs an image. If `needs_soak`, it also records a soak, the period in which the machine runs the image before
+/// others get it. The record is written first, because a power cut after the install boots the image.
 pub(crate) fn install_image(
     paths: &Paths,
     upgrade: &UpgradeFile,
-    is_unattended: bool,
+    needs_soak: bool,
     progress: &mut dyn FnMut(Transfer),
 ) -> Result<(), Failure> {
     let earlier = FILE.intact(paths);
-    if is_unattended {
+    if needs_soak {
         let soak = Soak::installed(upgrade.claim()?.version, earlier.as_ref().map(|record| &record.soak));
         let unwritable =
             |error| format!("unable to write {}: {}; check the disk", FILE.path(paths).display(), reason(&error));
@@ -69,10 +69,10 @@ pub(crate) fn install_image(
 
     let result = call(paths, Step::Install, upgrade, progress);
 
-    // The owner's install removes the record of an earlier soak below. If that soak has failed, the ledger must block
-    // its release from now on.
+    // An install without a soak removes the record of an earlier soak below. If that soak has failed, the ledger must
+    // block its release from now on.
     if result.is_ok()
-        && !is_unattended
+        && !needs_soak
         && let Some(Record { soak, .. }) = &earlier
         && matches!(soak.stage, Stage::Failed { .. })
         && upgrade.claim().is_ok_and(|claim| claim.version != soak.version)
@@ -80,13 +80,13 @@ pub(crate) fn install_image(
         upgrade_state::record_rollback(paths, &soak.version);
     }
 
-    // A failed unattended install restores the earlier record. The owner's successful install ends any soak.
-    if is_unattended && result.is_err() {
+    // A failed install with a soak restores the earlier record. A successful install without one ends any earlier soak.
+    if needs_soak && result.is_err() {
         match earlier {
             Some(earlier) => _ = earlier.store(paths),
             None => remove_soak_record(paths),
         }
-    } else if !is_unattended && result.is_ok() {
+    } else if !needs_soak && result.is_ok() {
         remove_soak_record(paths);
     }
     result

@@ -1,5 +1,5 @@
 //! This node's part in upgrades: fetches a file and has it installed, on the owner's command or at the request of a
-//! rollout's coordinator. The crate [`upgrade`] makes the decisions.
+//! rollout's coordinator. [`upkeep::upgrade`] makes the decisions.
 
 pub(crate) mod install;
 pub(crate) mod notices;

@@ -27,7 +27,7 @@ pub(crate) fn lines(host: &Host, findings: &[Finding]) -> Vec<String> {
 
     let mut lines = Vec::new();
     if let Some(baseline) = unproven(paths) {
-        // The advice continues a sentence about pods that have not yet run with the image.
+        // "they" are the pods that have not run with the image, which `lack_of_proof` names.
         let advice = format!("; no rollout goes on until they do, or you delete {}", paths.trial().display());
         lines.push(lack_of_proof(baseline) + &advice);
     }

@@ -31,6 +31,7 @@ pub(crate) fn drain_and_reboot(
 
     if is_unattended {
         let ledger = upgrade_state::ledger(paths).ledger;
+        // There is a `condition` only if the baseline lacks Kubernetes.
         let lacks_baseline = condition.is_some_and(|it| !it.off);
         let is_needed = k3s::etcd::quorum::needs_own(paths, config);
         if let Some(cause) = ledger.objection(lacks_baseline, is_needed) {

@@ -119,6 +119,7 @@ impl Task {
         let own = &peers.own.name;
         let survey = Survey { own, members: &members, can_drain: false };
         if !survey.has_soaked_for(own) {
+            // A machine that sees no other member does not know yet, and repeats the test.
             self.is_first = members.len() > 1;
         } else if let Some(mut record) = soak_state::FILE.intact(paths)
             && matches!(record.soak.stage, Stage::Running { .. })

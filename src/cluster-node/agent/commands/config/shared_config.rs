@@ -191,7 +191,7 @@ fn apply(paths: &Paths, name: &str, content: &[u8], timeout: Duration, is_forced
     print_text(&consequences(paths, &draft, &history))?;
     // A new alert URL is tested even if this machine's node.yaml overrides it.
     let former = history.layer().map(|layer| layer.file.as_bytes()).unwrap_or_default();
-    let addresses = health::addresses::try_new(paths, former, draft.file.as_bytes(), is_forced)?;
+    let tested_urls = health::addresses::try_new(paths, former, draft.file.as_bytes(), is_forced)?;
 
     let signature = match appended {
         [] => ssh_agent::sign(&draft.signers, &draft.statement.signed_data()).map_err(unsigned)?,
@@ -230,7 +230,7 @@ fn apply(paths: &Paths, name: &str, content: &[u8], timeout: Duration, is_forced
     lock.publish(paths, &state).map_err(config_state::failure)?;
     let outlook = shared_config::outlook(paths);
     drop(lock);
-    addresses.publish(paths);
+    tested_urls.publish(paths);
 
     if draft.procedure == Procedure::Store {
         return print_text(&format!("version {version} is signed; {outlook}"));

@@ -166,7 +166,7 @@ impl Session {
 
     /// Requests the keys of every node, and compares them with the records of the members. Returns how the keys are
     /// distributed, and the keys themselves.
-    fn census(&mut self) -> Result<(KeyDistribution, Vec<Key>), Failure> {
+    fn read_distribution(&mut self) -> Result<(KeyDistribution, Vec<Key>), Failure> {
         let answer = self.ask(None, "").map_err(|error| self.no_answer(&error))?;
         let mut count = KeyCounts { nodes: answer.nodes, answered: answer.answered, ..KeyCounts::default() };
         let mut keys = Vec::new();
@@ -199,8 +199,8 @@ impl Session {
     fn wait(&mut self, ready: impl Fn(&KeyDistribution) -> Result<(), Obstacle>) -> base::Result<()> {
         let started = Instant::now();
         loop {
-            let (cause, timeout) = match self.census() {
-                Ok((census, _)) => match ready(&census) {
+            let (cause, timeout) = match self.read_distribution() {
+                Ok((distribution, _)) => match ready(&distribution) {
                     Ok(()) => return Ok(()),
                     Err(obstacle) => (obstacle.to_string(), obstacle.timeout()),
                 },
@@ -305,7 +305,7 @@ pub(super) fn change(
 
     let progress = await_settled(paths);
     let mut session = Session::open(paths, format!("{} key {name}", step.word()))?;
-    let (census, keys) = session.census()?;
+    let (distribution, keys) = session.read_distribution()?;
     let key = match named {
         KeyArgument::Complete(key) => key,
         KeyArgument::ByFingerprint(name) => keys.into_iter().find(|key| key.name == name).ok_or_else(|| {
@@ -316,7 +316,7 @@ pub(super) fn change(
 
     check_secrecy(paths, step, &key, progress.as_ref())
         .map_err(|cause| session.failed(cause, "see 'node-agent status' (nothing was changed)"))?;
-    check_step(step, name, &census, serf_agents).map_err(|(cause, next)| session.failed(cause, &next))?;
+    check_step(step, name, &distribution, serf_agents).map_err(|(cause, next)| session.failed(cause, &next))?;
     // The removal of the last earlier key excludes every member that lacks the new one.
     let absent_majority = progress.map(|progress| progress.absent_majority).unwrap_or_default();
     if step == Step::Remove && !force && !absent_majority.is_empty() {
@@ -326,11 +326,11 @@ pub(super) fn change(
         // Wait until the record of each node names the key. A node with a full disk or an older gossip has the key only
         // in memory, and its record does not name it.
         session
-            .wait(|census| census.announced(name))
+            .wait(|distribution| distribution.announced(name))
             .map_err(|cause| session.failed(cause, &missing_key_advice(name)))?;
     }
 
-    for member in census.away() {
+    for member in distribution.away() {
         warn!("{member}: {}", absent_member_advice(step));
     }
 
@@ -350,7 +350,7 @@ pub(super) fn change(
     }
     let next = match step {
         Step::Install => format!("; 'node-agent keys use {name}' makes them use it"),
-        Step::Use => match census.primary() {
+        Step::Use => match distribution.primary() {
             Some(old) if old != name => format!("; 'node-agent keys remove {old}' removes the old one"),
             _ => String::new(),
         },
@@ -363,22 +363,22 @@ pub(super) fn change(
 fn check_step(
     step: Step,
     key: Fingerprint,
-    census: &KeyDistribution,
+    distribution: &KeyDistribution,
     serf_agents: &[String],
 ) -> Result<(), (String, String)> {
     // These two steps send the key to every member.
     if matches!(step, Step::Install | Step::Use) {
-        census.recorded(serf_agents).map_err(|obstacle| (obstacle.to_string(), NO_RECORD_ADVICE.to_owned()))?;
+        distribution.recorded(serf_agents).map_err(|obstacle| (obstacle.to_string(), NO_RECORD_ADVICE.to_owned()))?;
     }
     match step {
-        Step::Install if census.keys().len() >= MAX_KEYS && !census.keys().contains(&key) => {
-            Err((too_many_keys(census.keys().len()), "remove one first (nothing was changed)".to_owned()))
+        Step::Install if distribution.keys().len() >= MAX_KEYS && !distribution.keys().contains(&key) => {
+            Err((too_many_keys(distribution.keys().len()), "remove one first (nothing was changed)".to_owned()))
         }
         Step::Install => Ok(()),
         // Some nodes already have the key: `Session::wait` waits for the records of the others.
-        Step::Use if census.held(key) > 0 => Ok(()),
-        Step::Use => census.installed(key).map_err(|obstacle| (obstacle.to_string(), missing_key_advice(key))),
-        Step::Remove => census.removable(key).map_err(|obstacle| {
+        Step::Use if distribution.held(key) > 0 => Ok(()),
+        Step::Use => distribution.installed(key).map_err(|obstacle| (obstacle.to_string(), missing_key_advice(key))),
+        Step::Remove => distribution.removable(key).map_err(|obstacle| {
             let next = "run 'node-agent keys use' with another key first (nothing was changed)";
             (obstacle.to_string(), next.to_owned())
         }),
@@ -432,20 +432,20 @@ struct Row {
 
 impl Row {
     /// `nodes` is the number of nodes in the cluster.
-    fn new(census: &KeyDistribution, key: Fingerprint, nodes: u64) -> Row {
-        let held = census.held(key);
-        let used = census.used(key);
-        let unnamed = if held < nodes { Vec::new() } else { census.unnamed(key) };
+    fn new(distribution: &KeyDistribution, key: Fingerprint, nodes: u64) -> Row {
+        let held = distribution.held(key);
+        let used = distribution.used(key);
+        let unnamed = if held < nodes { Vec::new() } else { distribution.unnamed(key) };
         Row { key: key.to_string(), held, used, unnamed }
     }
 }
 
 impl Listing {
-    fn new(census: &KeyDistribution) -> Listing {
-        let (nodes, answered) = census.nodes();
-        let keys = census.keys().into_iter().map(|key| Row::new(census, key, nodes)).collect();
-        let failed = census.failed().to_vec();
-        let left = census.left().to_vec();
+    fn new(distribution: &KeyDistribution) -> Listing {
+        let (nodes, answered) = distribution.nodes();
+        let keys = distribution.keys().into_iter().map(|key| Row::new(distribution, key, nodes)).collect();
+        let failed = distribution.failed().to_vec();
+        let left = distribution.left().to_vec();
         Listing { version: VERSION, nodes, answered, failed, left, keys }
     }
 
@@ -475,7 +475,7 @@ impl Listing {
 pub(super) fn list(paths: &Paths, json: bool) -> Result<(), Failure> {
     await_settled(paths);
     let mut session = Session::open(paths, "list the cluster's keys".to_owned())?;
-    let listing = Listing::new(&session.census()?.0);
+    let listing = Listing::new(&session.read_distribution()?.0);
     if json { print_json(&listing) } else { print_text(&listing.table()) }
 }
 
@@ -496,7 +496,7 @@ mod tests {
     }
 
     /// The state of three nodes without records: all hold the first key, two hold each other key.
-    fn census(keys: &[u8]) -> KeyDistribution {
+    fn distribution(keys: &[u8]) -> KeyDistribution {
         let held = keys.iter().enumerate().map(|(at, n)| (key(*n), if at == 0 { 3 } else { 2 })).collect();
         let bytes: Vec<[u8; 32]> = keys.iter().map(|n| [*n; 32]).collect();
         let ring = Keyring::new(bytes.iter().map(|key| &key[..]));
@@ -529,7 +529,7 @@ mod tests {
     #[test]
     fn a_step_that_would_part_the_cluster_is_refused() {
         let message = |step: Step, n: u8, keys: &[u8]| {
-            check_step(step, key(n), &census(keys), &[]).map_err(|(cause, next)| format!("{cause}; {next}"))
+            check_step(step, key(n), &distribution(keys), &[]).map_err(|(cause, next)| format!("{cause}; {next}"))
         };
 
         assert_eq!(message(Step::Install, 2, &[1]), Ok(()));
@@ -566,7 +566,7 @@ mod tests {
 
     #[test]
     fn the_key_table_and_the_step_messages_show_fingerprints_and_node_counts() {
-        let table = Listing::new(&census(&[1, 2])).table();
+        let table = Listing::new(&distribution(&[1, 2])).table();
         assert_eq!(
             table,
             format!(

@@ -70,7 +70,7 @@ pub(super) fn write(host: &Host, file: Option<&Path>) -> Result<(), Failure> {
     let failed =
         |cause: &str, next: &str| Failure::failed(format!("unable to write {}: {cause}; {next}", path.display()));
 
-    // The archive needs the secrets, so that it can remove them from the logs. A user who cannot read them gets none.
+    // The secrets are needed to remove them from the logs. So a user who cannot read them gets no archive.
     let is_denied = |path: PathBuf| File::open(path).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied);
     if [host.paths.node_yaml(), host.paths.keyring()].into_iter().any(is_denied) {
         return Err(failed("only root can read this node's files", "run as root"));

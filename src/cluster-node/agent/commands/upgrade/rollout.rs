@@ -57,7 +57,7 @@ pub(super) fn command(
     without: &[String],
 ) -> Result<(), Failure> {
     let claims = files.iter().map(UpgradeFile::claim).collect::<Result<Vec<_>, _>>()?;
-    // An owner who leaves nodes out knows that they are down, and so the rollout may stop etcd's quorum.
+    // With `Overdue`, the rollout may stop etcd's quorum. An owner who leaves nodes out knows that they are down.
     let urgency = if without.is_empty() { Urgency::Owner } else { Urgency::Overdue };
 
     let mut peers = Peers::open(paths)?;
