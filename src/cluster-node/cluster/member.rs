@@ -392,7 +392,7 @@ fn usable_address(address: IpAddr, subnet: Subnet) -> Result<IpAddr, Refusal> {
     }
 }
 
-/// The id that the member claims, unverified, to show it to a person.
+/// The id that the member's tags claim. It is not verified.
 pub fn claimed_id(member: &Member) -> Option<NodeId> {
     member.tags.get("id")?.parse().ok()
 }

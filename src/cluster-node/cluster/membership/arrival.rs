@@ -152,13 +152,14 @@ impl Membership {
         let may_be_former = is_expelled || self.is_ephemeral(&member.node);
         if was_first && may_be_former && !is_invited {
             // The member may have moved to another cluster, whose other members are about to appear.
-            return if self.has_waited_for(member) { Some(false) } else { None };
+            let has_waited = self.ask_once(member);
+            return if has_waited { Some(false) } else { None };
         }
         Some(was_first)
     }
 
     /// Schedules one exchange with this member, and returns whether the time for its answer is over.
-    fn has_waited_for(&mut self, member: &Join) -> bool {
+    fn ask_once(&mut self, member: &Join) -> bool {
         let contact = self.contacts.peers.entry(member.wireguard).or_default();
         if contact.age_asked_at.is_none() {
             contact.push = true;
@@ -180,7 +181,8 @@ impl Membership {
         // Without a reported age, the time at which this node met the member decides.
         let first_contact = self.first_join(|join| join.node != *self.own_id())?;
         let met = self.first_join(|join| join.node == member.node)?;
-        if !self.has_waited_for(member) {
+        let has_waited = self.ask_once(member);
+        if !has_waited {
             return None;
         }
         Some(met <= first_contact + FIRST_CONTACT_WINDOW)

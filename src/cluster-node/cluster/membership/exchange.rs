@@ -61,16 +61,17 @@ impl Membership {
         }
         let Message { nonce, have: theirs, mut statements, report } = request;
         // Version 0.1.0 reports no age, and a first request has at most the sender's own join.
-        let is_first_by_older = statements.len() <= 1 && report.as_ref().is_some_and(|report| report.age_ms.is_none());
-        let is_intact = report.as_ref().is_some_and(|report| !report.damaged);
+        let is_first_request_of_0_1_0 =
+            statements.len() <= 1 && report.as_ref().is_some_and(|report| report.age_ms.is_none());
+        let is_sender_intact = report.as_ref().is_some_and(|report| !report.damaged);
         let forgotten = self.strip_forgotten(&mut statements, report.as_ref());
         let joins = self.merge_message(from, statements, report);
 
         let response = if self.ledger.member_with(from).is_some() {
             // If a sender of version 0.1.0 has statements that this node lacks, it gets none yet. Its second request
             // may bring a summary, and it would keep any statement from this node that the summary replaces.
-            let awaits_second_request = is_first_by_older && !theirs.is_subset(self.ledger.valid());
-            let withholds = awaits_second_request || (is_intact && self.lacks_expulsion());
+            let awaits_second_request = is_first_request_of_0_1_0 && !theirs.is_subset(self.ledger.valid());
+            let withholds = awaits_second_request || (is_sender_intact && self.lacks_expulsion());
             let statements = if withholds { Vec::new() } else { self.missing(&theirs) };
             let report = self.report_for(from, Some(&theirs)).map(|report| Report { forgotten, ..report });
             Message { nonce, have: self.ledger.valid().clone(), statements, report }

@@ -71,7 +71,8 @@ impl Membership {
         if self.is_forgotten(node) {
             return Ok(Vec::new());
         }
-        if self.may_forget(node) && (dry_run || self.forget(node)) {
+        let forgets = if dry_run { self.may_forget(node) } else { self.forget(node) };
+        if forgets {
             return Ok(Vec::new());
         }
 
@@ -134,8 +135,8 @@ impl Membership {
     pub(crate) fn left_out(&self) -> impl Iterator<Item = &Join> {
         let omitted = self.ledger.omitted();
         let mut seen = BTreeSet::new();
-        let unnamed = omitted.filter(|join| !self.ledger.is_expelled(&join.node) && !self.is_ephemeral(&join.node));
-        unnamed.filter(move |join| join.node != *self.own_id() && seen.insert(&join.node))
+        let permanent = omitted.filter(|join| !self.ledger.is_expelled(&join.node) && !self.is_ephemeral(&join.node));
+        permanent.filter(move |join| join.node != *self.own_id() && seen.insert(&join.node))
     }
 
     /// The expulsion of `join`, which is one of the `expelled`.

@@ -115,7 +115,7 @@ impl Ledger {
 
             // Leaves out the statements that were signed in another cluster, and decides again without them.
             let unsupported = offered.keys().filter(|digest| !supported.contains(digest) && !self.is_accepted(digest));
-            let mut foreign = verdict::admitted_after(&bodies, &unsupported.copied().collect());
+            let mut foreign = verdict::foreign_statements(&bodies, &unsupported.copied().collect());
             foreign.retain(|digest| offered.contains_key(digest));
             if !foreign.is_empty() {
                 bodies.retain(|digest, _| !foreign.contains(digest));

@@ -215,7 +215,8 @@ impl Membership {
         }
     }
 
-    /// Sends the next sealed orders. Returns whether any node still needs one.
+    /// Sends the next sealed orders. Returns `false` once every node has confirmed the second step, or
+    /// [`STRAGGLER_WAIT`] after that step has begun.
     ///
     /// In the first step a node only accepts the new key for decryption, which proves that it obeys orders. In the
     /// second it makes that its only key. It never gets the step `use`: while both keys are in its keyring, the

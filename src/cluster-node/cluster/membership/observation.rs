@@ -151,7 +151,7 @@ impl Membership {
 
         let mut joins = Vec::new();
         let mut holders = BTreeMap::new();
-        let present = self.live_originals();
+        let live_originals = self.live_originals();
 
         for (name, seen) in &mut self.observed {
             let may_join = |node: &&NodeId| is_name(name) && (seen.is_alive() || !self.stored.is_forgotten(node));
@@ -159,16 +159,17 @@ impl Membership {
                 seen.checked = true;
                 continue;
             };
-            let known = self.ledger.is_member(node) && self.ledger.join_of(node).is_some_and(|join| join.name == *name);
-            if known && !seen.checked {
+            let has_join =
+                self.ledger.is_member(node) && self.ledger.join_of(node).is_some_and(|join| join.name == *name);
+            if has_join && !seen.checked {
                 self.storage.outdated |= self.ledger.follow_address(node, &seen.tags);
             }
 
             // A clone of a live member gets no join, which would replace the member's name and address.
-            if !known && present.contains(node) {
+            if !has_join && live_originals.contains(node) {
                 continue;
             }
-            if !known && let Some((record, key)) = seen.proof(name, &ring) {
+            if !has_join && let Some((record, key)) = seen.proof(name, &ring) {
                 let is_new = !seen.checked && own_keys.contains(key.id());
                 if is_new {
                     joins.push(Statement::join(key, &record, &seen.tags));

@@ -187,8 +187,11 @@ impl Membership {
             if self.reached(self.rollout.since + wait) {
                 self.set_key(KeyUse::Switch, &key);
             }
-        } else if !self.serve_legacy(&key) && !self.is_held() {
-            self.set_key(KeyUse::Switch, &key);
+        } else {
+            let keeps_old_key = self.serve_legacy(&key);
+            if !keeps_old_key && !self.is_held() {
+                self.set_key(KeyUse::Switch, &key);
+            }
         }
     }
 

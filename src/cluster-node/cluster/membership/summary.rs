@@ -135,6 +135,7 @@ impl Membership {
     /// Restates `key` if this node has chosen it. A new guest is about to depend on this node's join with that key, and
     /// another node may be signing a summary without knowing of the key.
     pub(super) fn restate_own_key(&mut self, key: &KeyId) {
+        // A statement that only restates a key has the number 0.
         let is_original = |new: &NewKey| new.key == *key && new.author == *self.own_id() && new.number > 0;
         let Some((basis, original)) = self.ledger.new_keys().find(|(_, new)| is_original(new)) else { return };
         let mut after = self.ledger.before_key(key);

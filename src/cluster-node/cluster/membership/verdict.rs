@@ -91,7 +91,7 @@ pub(super) fn supported(
 
 /// The statements that a member has signed in another cluster with the same first key. Such a statement comes after
 /// one of the `refused` barriers, and that barrier either omits the statement's author or has the same author.
-pub(super) fn admitted_after(bodies: &Bodies<'_>, refused: &BTreeSet<Digest>) -> BTreeSet<Digest> {
+pub(super) fn foreign_statements(bodies: &Bodies<'_>, refused: &BTreeSet<Digest>) -> BTreeSet<Digest> {
     let refused: Vec<_> = refused.iter().filter_map(|digest| Some((digest, barrier(bodies, digest)?))).collect();
     let mut foreign = BTreeSet::new();
     for (digest, body) in bodies {
