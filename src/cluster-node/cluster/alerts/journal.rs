@@ -169,6 +169,7 @@ impl Entry {
             if self.lasted >= after.saturating_mul(RELAPSE_FACTOR) {
                 self.flaps = self.flaps.min(FLAP_WEIGHT);
             }
+            // Only the test above needs a time beyond `after`, and only for a fault that has returned.
             if self.flaps <= FLAP_WEIGHT {
                 self.lasted = self.lasted.min(after);
             }

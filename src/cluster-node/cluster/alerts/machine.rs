@@ -176,10 +176,10 @@ impl Alerts {
 
     /// The state for `node-agent status`.
     pub fn status(&self) -> Status {
-        let mute = self.view.iter().flat_map(|view| view.names(Presence::Mute));
+        let too_old = self.view.iter().flat_map(|view| view.names(Presence::Mute));
         let open =
             self.journal.faults().filter(|(_, entry)| self.settings.has_url && (entry.is_present || entry.is_open()));
-        let older = if self.is_sender() { mute.chain(&self.rounds.older).cloned().collect() } else { Vec::new() };
+        let older = if self.is_sender() { too_old.chain(&self.rounds.older).cloned().collect() } else { Vec::new() };
 
         Status {
             sender: self.election.sender.clone(),
@@ -260,12 +260,12 @@ impl Alerts {
         let has_joined = was_alone && view.as_ref().is_some_and(|new| new.members.len() > 1);
         let old_view = std::mem::replace(&mut self.view, view);
         // A blind view that has just become a full one counts as a new view.
-        let had_view = old_view.is_some_and(|old| !old.is_blind || self.is_blind());
+        let is_new_view = old_view.is_none_or(|old| old.is_blind && !self.is_blind());
 
         let presence = |name: &String| Some(self.view.as_ref()?.members.get(name)?.presence);
         if has_joined || self.view.is_none() {
             self.listen(now, None);
-        } else if !had_view {
+        } else if is_new_view {
             self.rounds.due = self.rounds.due.max(now + self.settings.interval()) + self.takeover_delay();
         } else if self.election.sender.as_ref().is_some_and(|sender| presence(sender) != Some(Presence::Alive)) {
             self.election.sender = None;
@@ -340,6 +340,7 @@ impl Alerts {
                     self.actions.push_back(Action::Send(from.clone(), Message::Entries(self.journal.all())));
                 }
 
+                // A former sender stops being the witness. The node that answers is the witness only as a standby.
                 self.election.witness.take_if(|witness| witness.was_sender || witness.name == from);
                 if let Some(standby) = standby {
                     self.rounds.standbys.insert(from.clone(), standby);
@@ -482,7 +483,7 @@ impl Alerts {
         self.spans.update(now, &self.journal);
 
         let lost = view.count(&[Presence::Lost]);
-        // This node has lost at least half of the members, so the fault may be its own.
+        // If this node has lost at least half of the members, the fault may be its own.
         let is_cut_off = lost >= view.count(&[Presence::Alive, Presence::Mute]);
         if !is_cut_off && self.posts.reunion_at.is_some_and(|at| now >= at) {
             self.posts.reunion_at = None;

@@ -29,6 +29,7 @@ impl Pathfinder {
     pub(super) fn watch_relay(&mut self, now: Time, relay: Ipv4Addr) {
         let standbys = self.standbys(now, relay);
         if standbys.is_empty() {
+            // No path can move without a standby, so any stall is forgotten.
             if let Some(link) = self.links.get_mut(&relay) {
                 link.flow.answered();
             }

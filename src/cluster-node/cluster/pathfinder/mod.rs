@@ -336,7 +336,7 @@ impl Pathfinder {
             via: link.route.via.and_then(|via| Some(self.links.get(&via)?.name().to_owned())),
             answers: !link.is_direct() && link.heard_at.is_some() && !link.is_broken(),
             nat: link.translated().is_some(),
-            other_address: link.is_direct() && link.diverted() != link.translated(),
+            other_address: link.is_direct() && link.diverted().is_some() && link.translated().is_none(),
             outage,
         }
     }

@@ -52,7 +52,7 @@ impl Pathfinder {
     /// Begins and ends the rounds of a forwarded path, and tells the peer of them.
     pub(super) fn punch(&mut self, now: Time, address: Ipv4Addr, pace: Pace) {
         let Some(link) = self.links.get(&address).filter(|link| !link.is_direct()) else { return };
-        let until = link.punch.until;
+        let round_end = link.punch.until;
         let has_session = link.session.is_some();
         let is_alive = link.is_alive();
 
@@ -60,7 +60,7 @@ impl Pathfinder {
         // during a search, the pause before a round with such a peer is the shortest one.
         let is_public =
             link.punch.seen_at.is_some_and(|at| !is_private(at.ip()) && link.announced().any(|one| one == at));
-        let is_urgent = until.is_none() && pace.is_searching && is_public;
+        let is_urgent = round_end.is_none() && pace.is_searching && is_public;
         let due = match link.punch.ended_at {
             Some(ended_at) if is_urgent => link.punch.due.min(ended_at + MIN_PAUSE),
             _ => link.punch.due,
@@ -74,8 +74,8 @@ impl Pathfinder {
             return self.tell(address, false);
         }
 
-        match until {
-            Some(until) if self.reached(now, until) => return self.end_round(now, address),
+        match round_end {
+            Some(end) if self.reached(now, end) => return self.end_round(now, address),
             None if !is_alive || !self.reached(now, due) => return,
             None if !has_session => self.begin_round(now, address),
             None | Some(_) => {}

@@ -165,8 +165,8 @@ impl Joins {
     pub(super) fn expected_at(&self, address: SocketAddr) -> impl Iterator<Item = &Missing> {
         let missing = self.sightings.missing();
         let had_it = move |one: &Missing| one.addresses.contains(&address);
-        let is_new = !missing.iter().any(had_it);
-        missing.iter().filter(move |one| is_new || had_it(one)).take(MAX_SEEDS)
+        let nobody_had_it = !missing.iter().any(had_it);
+        missing.iter().filter(move |one| nobody_had_it || had_it(one)).take(MAX_SEEDS)
     }
 
     fn is_absent(&self, address: SocketAddr) -> bool {
