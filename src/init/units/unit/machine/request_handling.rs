@@ -81,6 +81,7 @@ impl Machine {
             return;
         }
 
+        // `take` counts an accepted request, as `refuse` counts a refused one.
         runtime.requests.take();
         runtime.requests.refusal = None;
         match request.wish {

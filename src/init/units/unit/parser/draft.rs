@@ -121,7 +121,7 @@ impl Draft {
     /// Reports contradictions in the keys for the process: its user, group and environment.
     fn check_process(&self, found: &mut Vec<RawDiagnostic>) {
         let attributes = &self.unit.attributes;
-        // By default a process keeps the group of PID 1, which is root's.
+        // Without `group`, the process of a numeric user would keep the group of PID 1, which is root's.
         if matches!(attributes.user, Some(UserOrGroup::Number(_))) && !self.key_positions.contains_key("group") {
             self.refuse(found, "user", "a number is not looked up, so its group is not known", "write group, too");
         }
@@ -151,6 +151,7 @@ impl Draft {
             for (key, is_set) in
                 [("catch-up", catch_up), ("run-at-start", run_at_start), ("time-zone", time_zone.is_some())]
             {
+                // If the key `schedule` is present, its value is invalid and has been reported already.
                 if is_set && !self.key_positions.contains_key("schedule") {
                     self.refuse(found, key, "it has no schedule", "write schedule = \"@daily\", or remove it");
                 }

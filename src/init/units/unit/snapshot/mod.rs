@@ -274,6 +274,7 @@ impl Machine {
     /// Repeats requests whose answer was lost with the previous program: the sweep of a shutdown, and the scan for
     /// processes that a main process has left behind.
     pub fn repeat_lost_queries(&mut self) {
+        // This makes the sweep due again, as the exit of a child does.
         self.phase.child_ended();
         let polled_unit = |action: &Action| match action {
             Action::FindLeftovers { unit, .. } => Some(*unit),

@@ -52,7 +52,7 @@ impl Attributes {
         self.user.is_some() || self.group.is_some() || self.groups.is_some()
     }
 
-    /// Whether the table sets root as the user. Another name for uid 0 is not recognised.
+    /// Whether the table sets no user, or sets root. Another name for uid 0 is not recognised.
     pub fn is_root(&self) -> bool {
         match &self.user {
             None | Some(UserOrGroup::Number(0)) => true,

@@ -168,7 +168,8 @@ fn compare(found: &mut Difference, old_table: &Table, old: &Unit, new_table: &Ta
     found.compare("stop", InPlace, stop, &new.stop);
     found.compare("finish", InPlace, finish, &new.finish);
 
-    // A job that gains or loses the key changes even if `kill` has its default value: see `Unit::keeps_tasks`.
+    // A job without `kill` lets the processes of a run continue (`Unit::keeps_tasks`). So adding or removing the key
+    // changes a job, even if the key has its default value.
     let ends_tasks = |is_job: bool, keeps_tasks: bool| is_job && !keeps_tasks;
     let old_kill = (kill, ends_tasks(schedule.is_some(), *keeps_tasks));
     let new_kill = (&new.kill, ends_tasks(new.schedule.is_some(), new.keeps_tasks));

@@ -16,7 +16,7 @@ pub struct Backoff {
 }
 
 impl Default for Backoff {
-    /// 250 ms to 30 s: short for a person, long for a computer. The upper limit is that of OpenRC.
+    /// From 250 ms to 30 s. The upper limit is that of OpenRC.
     fn default() -> Backoff {
         Backoff { first: Duration::from_millis(250), cap: Duration::from_secs(30) }
     }
