@@ -259,8 +259,9 @@ impl Install {
 
         // First the disk is claimed, and the boot sector of its ESP is zeroed: an older image on the target must stop
         // booting before any of it is overwritten.
-        let is_partitioned = is_named(facts, Marker::Preparing, disk);
         let mut claim = [SKIP_DISK.as_slice(), &data.guid.to_disk()].concat();
+        // An interrupted install may have written its partition table already. That table is not wiped.
+        let is_partitioned = is_named(facts, Marker::Preparing, disk);
         if !is_partitioned {
             claim.resize(SECTOR_BYTES as usize, 0);
         }

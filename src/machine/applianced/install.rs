@@ -60,8 +60,9 @@ pub fn install(paths: &Paths, arguments: &[&str]) -> Result<(), Failure> {
 /// Turns a refusal into the failure of the command. If a unit runs the command, the refusal also goes into the status.
 pub(crate) fn report(paths: &Paths, cause: &str) -> Failure {
     let text = format!("unable to install: {cause}");
+    let is_run_by_unit = std::os::unix::process::parent_id() == 1 && !std::io::stderr().is_terminal();
     // The messages of a unit would reach only its log.
-    if std::os::unix::process::parent_id() == 1 && !std::io::stderr().is_terminal() {
+    if is_run_by_unit {
         let problem = Finding::from_message(Severity::Warning, Kind::Install, "unable-to-install", text.clone());
         // If this fails, the log still has the text.
         drop(appliance_status::update(paths, |status| {

@@ -62,10 +62,11 @@ pub fn run() -> Result<(), Failure> {
             wait.add(descriptor);
         }
         wait.sleep(None).map_err(|errno| failed("wait for events", errno.into()))?;
-        let has_input = receive(&uevents, &loader).map_err(|errno| failed("receive a uevent", errno.into()))?;
+        let may_have_new_device =
+            receive(&uevents, &loader).map_err(|errno| failed("receive a uevent", errno.into()))?;
         // An unplugged device is closed first, since a new one may have taken its name.
         buttons.handle_events();
-        if has_input {
+        if may_have_new_device {
             buttons.scan();
         }
     }
@@ -91,7 +92,7 @@ fn subscribe() -> Result<OwnedFd, Errno> {
 /// Reads the pending uevents, and passes the aliases of new devices on. Returns whether an input device may be new.
 fn receive(uevents: &OwnedFd, loader: &Sender<Load>) -> Result<bool, Errno> {
     let mut buffer = [0; MAX_MESSAGE_BYTES];
-    let mut has_input = false;
+    let mut may_have_new_device = false;
 
     loop {
         match socket::recvfrom::<NetlinkAddr>(uevents.as_raw_fd(), &mut buffer) {
@@ -99,7 +100,7 @@ fn receive(uevents: &OwnedFd, loader: &Sender<Load>) -> Result<bool, Errno> {
             Ok((length, Some(sender))) if sender.pid() == 0 => {
                 let text = String::from_utf8_lossy(buffer.get(..length).unwrap_or_default());
                 let value = |key: &str| text.split('\0').find_map(|pair| pair.strip_prefix(key)?.strip_prefix('='));
-                has_input |= value("SUBSYSTEM") == Some("input");
+                may_have_new_device |= value("SUBSYSTEM") == Some("input");
                 if value("SUBSYSTEM").is_some_and(|name| device_nodes::SUBSYSTEMS.contains(&name)) {
                     drop(loader.send(Load::Links));
                 }
@@ -109,10 +110,10 @@ fn receive(uevents: &OwnedFd, loader: &Sender<Load>) -> Result<bool, Errno> {
             }
             Ok(_) | Err(Errno::EINTR) => {}
             Err(Errno::ENOBUFS) => {
-                has_input = true;
+                may_have_new_device = true;
                 drop(loader.send(Load::All));
             }
-            Err(Errno::EAGAIN) => return Ok(has_input),
+            Err(Errno::EAGAIN) => return Ok(may_have_new_device),
             Err(errno) => return Err(errno),
         }
     }

@@ -122,6 +122,7 @@ fn consequences(paths: &Paths, rejoin: bool) -> String {
         KEPT_DIRECTORIES.join(", ")
     );
 
+    // Only the volumes on the file system of /var are lost.
     let device = |path: &Path| path.metadata().ok().map(|metadata| metadata.dev());
     for volume in files::entries(LOCAL_PATH_DIRECTORY).filter(|it| device(&it.path()) == device(Path::new("/var"))) {
         text += &format!("This local volume is lost: {}\n", printable(&volume.file_name().to_string_lossy()));

@@ -128,6 +128,7 @@ impl Section {
             let more = format!("  ... {} more lines: {}", self.lines.len() + 1 - rows, self.command);
             self.lines.truncate(rows.saturating_sub(1));
             self.lines.push(Line::plain(&more));
+            // With no rows at all, there is no room for that line either.
             self.lines.truncate(rows);
         }
     }

@@ -25,7 +25,7 @@ pub struct Facts {
     /// The host name.
     pub name: String,
     pub version: String,
-    /// The present, in whole seconds.
+    /// The time since the boot, in whole seconds.
     pub uptime: Time,
     /// The global addresses of the interfaces that have carrier.
     pub addresses: Vec<Address>,

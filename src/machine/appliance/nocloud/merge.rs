@@ -37,7 +37,9 @@ impl Applied {
             );
         }
 
-        if *self == Applied::default() || seed.unusable.is_subset(&self.unusable) {
+        let has_applied_nothing = *self == Applied::default();
+        let has_newly_unusable_file = !seed.unusable.is_subset(&self.unusable);
+        if has_applied_nothing || !has_newly_unusable_file {
             return;
         }
 

@@ -96,6 +96,7 @@ pub fn translate(file: &Value, ignored: &mut Vec<Ignored>) -> Result<Option<Tran
         match link.mac.clone().or(kernel_name) {
             Some(selector) => {
                 main_selector.get_or_insert_with(|| selector.to_lowercase());
+                // node.yaml may also use the kernel's name. A single interface is always eth0.
                 if is_kernel_name || is_single {
                     let name = if is_kernel_name { &link.name } else { "eth0" };
                     if let Some(mac) = &link.mac {

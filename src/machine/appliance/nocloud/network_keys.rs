@@ -159,6 +159,7 @@ impl Offer {
     /// The conflict between an entry of `network-config` and the same key in `file`, if their values differ.
     fn conflict(&self, file: &Keys, Entry { link, key, value }: Entry<'_>) -> Option<(String, &'static str)> {
         let in_file = file.get(link, key);
+        // A single value equals a list that has only that value.
         if in_file.is_some_and(|in_file| in_file == value || json!([in_file]) == *value) {
             None
         } else if self.is_overridden(link, key, value) {

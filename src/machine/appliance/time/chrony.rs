@@ -12,7 +12,8 @@ use base::Time;
 const MAX_OFFSET_SECS: f64 = 2.0;
 /// The burst of queries with which chronyd starts is over after this time.
 const START_PERIOD: Duration = Duration::from_secs(20);
-/// The time between two starts doubles from the first limit to the second, because a server may limit the rate of queries.
+/// The time between two starts doubles from this value up to `MAX_RESTART_DELAY`, because a server may limit the rate
+/// of queries.
 const MIN_RESTART_DELAY: Duration = Duration::from_secs(30);
 const MAX_RESTART_DELAY: Duration = Duration::from_secs(480);
 

@@ -60,6 +60,7 @@ pub fn init(paths: &Paths) -> Result<(), Failure> {
     }
     console_level.restore();
 
+    // This child waits until PID 1 has read its table, and switches the watchdog off if its unit is disabled there.
     if Path::new(watchdog::DEVICE).exists() {
         drop(
             Command::new(PROGRAM)

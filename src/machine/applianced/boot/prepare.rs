@@ -117,8 +117,8 @@ pub fn prepare(paths: &Paths, is_after_crash: bool) -> Result<(), Failure> {
     {
         status.problems.extend(try_kernel_arguments(paths, &status, wanted));
     }
-    // A machine that installs itself skips this step, because it boots again. If /var cannot be mounted again, the
-    // machine reboots, because the units would otherwise make a new identity.
+    // New settings for backups need /var mounted again, through a mapping. A machine that installs itself skips that,
+    // because it boots again. If the mount fails, the machine reboots: the units would otherwise make a new identity.
     if status.in_memory.is_none()
         && !is_after_crash
         && !installs
@@ -218,14 +218,14 @@ fn open_pstore(paths: &Paths) {
 
 /// Stores the fields of the status that the boot decides.
 fn store(paths: &Paths, status: &ApplianceStatus) -> Result<(), Failure> {
-    let stored = appliance_status::update(paths, |stored| {
+    let updated = appliance_status::update(paths, |stored| {
         stored.disks = status.disks.clone();
         stored.in_memory = status.in_memory.clone();
         stored.is_trial_boot = status.is_trial_boot;
         stored.runs_k3s = status.runs_k3s;
         stored.problems.clone_from(&status.problems);
     });
-    stored.map_err(|error| Failure::internal(format!("unable to write the status: {}; booting on", reason(&error))))
+    updated.map_err(|error| Failure::internal(format!("unable to write the status: {}; booting on", reason(&error))))
 }
 
 /// Reads what GRUB has put on the kernel's command line, or else what systemd-boot has left in EFI variables.

@@ -61,6 +61,7 @@ impl Inputs {
     pub fn facts(&self, paths: &Paths) -> Facts {
         let has_ssh = self.units.iter().any(|unit| unit.name == "ssh" && unit.state == UnitState::Up);
         let version = image::version(paths);
+        // The state of a good image is only its version, which is not shown twice.
         let system = image::state(paths).filter(|system| *system != version);
         let status = appliance_status::read(paths).unwrap_or_default();
         let file = config_file::read_or_warn(paths).unwrap_or_default();

@@ -93,6 +93,7 @@ async fn run(paths: &Paths) -> io::Result<()> {
                 let to = UnixTime::from_millis(comparison.own.unix_ms.saturating_add_signed(correction.offset_ms));
                 // A peer's time never ranks as a time server's. Otherwise two nodes could vouch for each other.
                 let source = correction.source.min(Source::Hardware);
+                // After a correction, the clocks are compared again at once.
                 interval = Duration::ZERO;
                 if let Err(error) = clocks::set(paths, to, &correction.peer, source) {
                     warn!("{error}; trying again");
@@ -129,7 +130,7 @@ fn poll(paths: &Paths, chronyd: &mut Chronyd, detector: &mut Detector) -> bool {
     match jump {
         Some(Jump::Paused) => chronyd.attempts.start_over(),
         Some(Jump::Stepped) if before == Progress::Synchronized => chronyd.attempts.start_over(),
-        // The time servers get the first chance.
+        // While chronyd awaits the first answers of its servers, the correction is left to them.
         Some(Jump::Behind(lost)) if chronyd.servers.is_empty() || before != Progress::Starting => {
             let now = clock::reading(paths);
             let to = UnixTime::from_millis(now.unix_ms) + lost;

@@ -39,6 +39,7 @@ pub fn load_at_boot(paths: &Paths, disks: Option<&Disks>, other_config_partition
     };
 
     let remembered = edits::remember_image(paths, &lock);
+    // A repair stores node.yaml, which must not change while the image may still be rolled back.
     let other_config_partitions = if rollback::may_roll_back(paths) { &[] } else { other_config_partitions };
     let mut state = match disks {
         Some(disks) => read_partition(paths, &lock, &disks.config, other_config_partitions),

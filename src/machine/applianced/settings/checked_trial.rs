@@ -49,10 +49,10 @@ impl Drop for UnusedLease<'_> {
 /// Takes the lease if a change of the network can cut a running server off from etcd. No lease is needed to repair a
 /// machine that has lost its peers, or to correct a file that is on trial.
 pub fn spare_quorum(paths: &Paths, state: &State, working: &BTreeSet<Check>) -> Result<(), Obstacle> {
-    let is_connected = working.contains(&Check::Peer) && !state.tries_node_yaml();
+    let is_correction = !working.contains(&Check::Peer) || state.tries_node_yaml();
     // A node.yaml that does not load is no error here: the change may be its repair.
     let Ok(config) = config_file::load(paths) else { return Ok(()) };
-    if !is_connected || quorum::without_own(paths, &config, &[]).servers == 0 {
+    if is_correction || quorum::without_own(paths, &config, &[]).servers == 0 {
         return Ok(());
     }
 

@@ -157,6 +157,7 @@ fn apply(paths: &Paths, name: &str, content: &[u8], timeout: Duration, is_forced
     let mut lease = checked_trial::UnusedLease(None);
     let (lock, mut state) = lock_state(paths)?;
     let may_hold_lease = health_before.is_some() || difference.changes_network();
+    // Arms the guard. If an earlier change is still on trial, the lease may belong to that change, and must stay.
     if state.tries_nothing() && may_hold_lease {
         lease.0 = Some(paths);
     }
@@ -407,6 +408,7 @@ pub fn update_units(paths: &Paths) -> Result<(), Failure> {
 
     match &updated {
         Ok(Some(warnings)) => state.unit_problems.clone_from(warnings),
+        // The partition's units equal those in the table: their warnings still apply, but an earlier error does not.
         Ok(None) => state.unit_problems.retain(|problem| problem.severity == Severity::Warning),
         Err(cause) => state.unit_problems = vec![units::left_out(cause)],
     }

@@ -169,7 +169,7 @@ pub fn store_appended_keys(paths: &Paths, lock: &Lock, state: &mut State) {
 /// Stores `content` on the partition `device`, if that still has the applied file.
 fn store_unless_edited(paths: &Paths, lock: &Lock, device: &Path, state: &mut State, content: &[u8]) -> io::Result<()> {
     let partition = Partition::open_writable(lock, device)?;
-    if partition.node_yaml().content.is_ok_and(|stored| *stored == state.wanted()) {
+    if partition.node_yaml().content.is_ok_and(|on_partition| *on_partition == state.wanted()) {
         partition.store(content)?;
         rollback::keep_as_last_good(paths, content);
         state.stored(content);

@@ -168,14 +168,14 @@ fn read_file(mounted: &Partition, name: &str) -> Result<Option<Zeroizing<Vec<u8>
 /// Stores node.yaml, and then the record. An unchanged volume causes no write.
 fn store(paths: &Paths, lock: &Lock, config_device: &Path, current: &[u8], seed: &mut Seed) -> base::Result<()> {
     let unwritable = |error: io::Error| base::Error::from(format!("the partition config: {}", explain(&error)));
-    let stored = Partition::open(lock, config_device).map_err(unwritable)?;
-    let parsed = |name: &str| serde_json::from_slice::<Applied>(&stored.read(name).ok()??).ok();
+    let read_only = Partition::open(lock, config_device).map_err(unwritable)?;
+    let parsed = |name: &str| serde_json::from_slice::<Applied>(&read_only.read(name).ok()??).ok();
     let [first, second] = RECORDS;
     let (record, old_name, new_name) = match parsed(first) {
         Some(record) => (Some(record), first, second),
         None => (parsed(second), second, first),
     };
-    drop(stored);
+    drop(read_only);
 
     let recorded = record.clone().unwrap_or_default();
     recorded.protect(seed);

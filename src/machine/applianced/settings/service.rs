@@ -62,6 +62,7 @@ fn serve(paths: &Paths) -> io::Result<Infallible> {
                 pending = if awaited.is_done() { None } else { Some(awaited) };
                 record_activation(paths, pending.is_none())?;
             }
+            // Without a deadline no file is on trial, so nothing is awaited any more.
             Step::Wait(None) if pending.is_some() => pending = None,
             Step::Wait(_) if pending.as_ref().is_some_and(Awaited::is_done) => {
                 pending = None;

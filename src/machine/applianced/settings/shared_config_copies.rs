@@ -35,6 +35,7 @@ pub fn store(paths: &Paths, lock: &Lock, state: &mut State) {
             state.stored_copies(&content);
             info!("stored the SSH keys and settings of cluster.yaml in node.yaml");
         }
+        // The copies would change no value of node.yaml, so the failure needs no warning.
         Err(_) if Difference::between(state.confirmed(), &content).lines.is_empty() => {}
         Err(error) => {
             let key = "node.yaml-keeps-its-former-SSH-keys-and-settings-which-an-older-image-would-use";

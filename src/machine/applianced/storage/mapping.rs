@@ -23,9 +23,10 @@ const BACKUP_STATE: &str = "lib/cluster-os/backup.json";
 pub(super) fn interpose(data: &Path, display: Display) -> io::Result<()> {
     let table = mounts::read(&fs::read_to_string("/proc/self/mountinfo").unwrap_or_default());
     let Some(mount) = table.iter().rfind(|mount| Path::new(&mount.point) == data) else { return Ok(()) };
-    if !data.join(BACKUP_STATE).exists() || umount(data).is_err() {
+    if !data.join(BACKUP_STATE).exists() {
         return Ok(());
     }
+    let Ok(()) = umount(data) else { return Ok(()) };
 
     let device = Path::new(&mount.source);
     let mapped = create(NAME, device).and_then(|mapped| mount_data(&mapped.path(), data));

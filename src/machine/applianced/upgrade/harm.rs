@@ -67,6 +67,7 @@ pub(super) fn watch(paths: &Paths) {
         }
         sleep(PAUSE);
 
+        // The owner gives the checks up by removing the file. That blocks the failed release if a check still fails.
         if harm(paths).is_none()
             && let Some(culprit) = after.culprit()
         {

@@ -53,7 +53,7 @@ pub(crate) fn stage(paths: &Paths, status: &ApplianceStatus, wanted: &[String]) 
     // gets its real name only when the trial is certain.
     let planned = record.with_extension("planned");
     files::replace(&planned, &line, false, Location::State).map_err(unwritable)?;
-    // The image stays the same, so it cannot lose k3s.
+    // The image stays the same, so it cannot lose k3s. `lacked_k3s` turns the check for that off.
     let baseline = Baseline { lacked_k3s: true, ..Baseline::unknown(running.to_string()) };
     health::store_baseline(paths, &baseline);
     esp.perform(&plan, None).and_then(|()| fs::rename(planned, record)).map_err(unwritable)?;

@@ -98,8 +98,8 @@ fn roll_back(paths: &Paths, caller: Caller) -> Result<(), Failure> {
         check_configuration(paths, &esp, facts.loader(), &previous, content).map_err(refusal)?;
     }
 
-    // An image that does not know `kernel_arguments` would mark itself good without them. So if node.yaml adds none,
-    // the trial gets none either.
+    // An image that does not know `kernel_arguments` would write its good entry without arguments, so its trial must
+    // run without them too. The trial therefore gets no arguments if node.yaml adds none.
     let adds_no_arguments =
         content.is_some_and(|content| NodeYaml::parse(&content).config.added_arguments().is_empty());
     let plan = facts.try_again(&running, &previous, if adds_no_arguments { &[] } else { &facts.arguments });

@@ -206,7 +206,7 @@ fn go_back(paths: &Paths, mut record: Record) {
         return;
     }
 
-    while !may_reboot(paths) {
+    while !take_reboot_lease(paths) {
         sleep(MAX_PAUSE);
     }
     // A later release may have come meanwhile.
@@ -226,8 +226,9 @@ fn go_back(paths: &Paths, mut record: Record) {
     lease::release(paths, Reason::Image);
 }
 
-/// Takes the lease for a reboot. etcd must keep its quorum, unless the upgrade was allowed to stop etcd, too.
-fn may_reboot(paths: &Paths) -> bool {
+/// Tries to take the lease, and returns whether the machine may reboot. etcd must keep its quorum, unless the upgrade
+/// was allowed to stop etcd, too.
+fn take_reboot_lease(paths: &Paths) -> bool {
     let Some(config) = config_file::or_warn(config_file::load(paths)) else { return true };
     let is_needed = k3s::etcd::quorum::needs_own(paths, &config);
     upgrade_state::ledger(paths).ledger.objection(false, is_needed).is_none()

@@ -45,6 +45,7 @@ pub(super) fn confirm(paths: &Paths, timeout: Duration) -> Result<(), Failure> {
     let unreadable = |error| retried(format!("unable to read the boot entries: {}", reason(&error)));
     let mut facts = Esp::open(paths, &disks.esp, false).map_err(retried)?.facts().map_err(unreadable)?;
     let is_in_memory = status.in_memory.is_some();
+    // `restore_fallback` only plans. Its plan is empty unless a trial of an installed image has failed.
     if !is_in_memory && !status.may_roll_back() && !facts.restore_fallback(&version).is_empty() {
         let restored = change(paths, &disks.esp, &version, &[EspFacts::restore_fallback]);
         let esp = restored.context("unable to end the failed trial").map_err(retried)?;
