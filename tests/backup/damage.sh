@@ -219,7 +219,8 @@ lost_index() {
     has_contents "$photos" photo
 }
 
-# The first connection breaks with the exit status 0, so restic takes it for alive. The later ones break with 1.
+# The first connection breaks off, but its SSH client exits with 0, so restic does not see that the connection is dead.
+# The clients of the later ones exit with 1.
 broken_connections() {
     local to=$sftp
     configure || return
@@ -229,8 +230,9 @@ broken_connections() {
     replace_node || return
     agent restore n1 || return
 
-    # Each line of `breaks` has the command of restic, the number of connections, their bytes, and the exit status.
     : >starts
+    # Each line of `breaks` has the command of restic, the number of connections that break, the bytes after which each
+    # breaks, and the exit status.
     printf 'restore %s\n' '1 24000000 0' '99 24000000' >breaks
     starts || return
     diff -r "$photos" "computers/first${photos#"$root"}" || return

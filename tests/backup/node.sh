@@ -148,6 +148,8 @@ END
 # `COMMAND COUNT BYTES [STATUS]` of the file `breaks` ends the next COUNT connections of that command of restic after BYTES.
 serve_sftp() {
     sftp=sftp:owner@nas:$work/server
+    # This stand-in for the SSH client runs the plain server, unless the first line of `breaks` names the command that
+    # restic was last started with. It then counts that line down, and cuts the server's output off.
     cat >watched/dbclient <<END && chmod +x watched/dbclient
 #!/bin/bash
 cd $work

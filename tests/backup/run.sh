@@ -38,6 +38,7 @@ restores_twice() {
     for ahead in {0..120}; do
         mkdir -p "$storage/.set-aside/${photos##*/}.$(date -u -d "$ahead seconds" +%FT%T)" || return
     done
+    # The restore then appends a `+` to the name, and its message shows that name.
     says '+; remove them when all is well' agent restore --volume default/photos || return
     described "$photos" | diff photos.txt -
 }

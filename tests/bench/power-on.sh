@@ -37,7 +37,8 @@ boot() {
     mcopy -D o -i "$APPLIANCE_IMAGE@@513M" "$run/stopwatch.toml" ::units.d/ || return
     appliance "$machines" >"$run/$1.log" 2>&1 || return
     # Each machine gives one line: the CPU seconds of its QEMU, its uptime at four stages, and the tick of the hardware
-    # clock. The last awk turns the uptimes into seconds since the power-on.
+    # clock. The last awk turns the uptimes into seconds since the power-on. The last uptime ($5) was noted at the tick
+    # ($6), so their difference is the time at which the kernel started.
     for ((k = 1; k <= machines; k++)); do
         read -r pid _ <"$APPLIANCE_RUN/node$k/pid"
         # Fields 14 and 15 are the user and system time, in ticks of 10 ms.

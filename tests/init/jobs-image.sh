@@ -152,6 +152,7 @@ if [ "$failed" = 0 ]; then
     check healthy stays_healthy
     check request once_each request 60
     check backup once_each backup 120
+    # With `run-at-start`, report also runs at the start of the container, and at both restarts.
     check report once_each report 180 $((first - 20)) "$during" "$before"
     check tasks tasks_end
 fi

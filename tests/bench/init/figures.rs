@@ -190,6 +190,7 @@ fn start_and_stop(paths: &Paths, peer: Peer, count: usize) -> Vec<Sample> {
 /// Measures the memory of an idle init with a single command, and with 10 and 100 services.
 fn idle_memory(paths: &Paths, peer: Peer) -> Vec<Sample> {
     let mut samples = Vec::new();
+    // The count 0 stands for the single command.
     for count in [0, 10, 100] {
         paths.clear();
         let args = match peer.waiting_args(paths, count) {

@@ -103,7 +103,7 @@ impl Node {
         // After an hour of uptime the backoff is reset to its initial value.
         self.now += Duration::from_secs(3600);
         let how = ExitReason::Signal { signal: Signal(libc::SIGKILL), core: false };
-        // Advances the clock from deadline to deadline, until no timer is left.
+        // Each round kills the unit, and advances the clock to the next deadline. The loop ends when no timer is left.
         while let Some(deadline) = self.handle(Event::Exited { pid: Pid(self.mains[at]), how }) {
             self.now = deadline;
             if self.handle(Event::Tick).is_none() {

@@ -82,7 +82,7 @@ fn a_partial_line_of_a_bare_unit_does_not_time_out() {
 
 /// Writes 1,500 lines of 1000 bytes, which overflow logd's queue. Reads logd's output at 500 bytes a second, until the
 /// writer has finished or `limit` has passed, and then reads the rest at full speed. At the slow rate, logd's writes to
-/// the pipe do not return. Returns the number of lines that were shown, and the longest pause of the reader.
+/// the pipe block. Returns the number of lines that were shown, and the longest pause of the reader.
 #[track_caller]
 fn burst_to_a_slow_reader(test: &str, options: &[&str], limit: Duration) -> (usize, Duration) {
     let directory = LogDirectory::new(test);

@@ -10,7 +10,8 @@ use kit::Plan;
 use kit::need;
 use kit::notify_service;
 
-/// Prints all attributes of the process that runs it.
+/// Prints all attributes of the process that runs it. On a kernel without autogroups, it prints the line that the test
+/// expects.
 const PRINT_ATTRIBUTES: &str = "exec 2>&1; id; grep -E 'Cap|NoNewPrivs|Groups' /proc/self/status; echo nofile $(ulimit -Sn) $(ulimit -Hn); \
                    echo core $(ulimit -Sc); echo umask $(umask); echo cwd $(pwd); echo nice $(nice); \
                    sed 's/.*nice/autogroup nice/' /proc/self/autogroup || echo autogroup nice 5; \

@@ -101,7 +101,8 @@ fn a_program_in_the_foreground_is_followed_by_its_pid_file() {
         assert!(!kit::lives(second), "{name}");
     }
 
-    // These two units stay in `starting`, although their pid files name a process.
+    // These two units stay in `starting`, although their pid files name a process. That process is not the program
+    // itself, and the program's command line lacks the word `foreground`, so it does not count as a wrapper.
     node.wait_state("launcher", "starting");
     node.wait_state("checking", "starting");
 

@@ -554,7 +554,7 @@ fn a_restarted_process_starts_on_a_new_line_even_if_the_pipe_is_full() {
             writer_pid = pid;
             true
         });
-        // The unit has written more than the pipe holds, so the pipe is full.
+        // Waits until the unit has written more than the pipe holds. The pipe is then full.
         let before = size();
         wait_until("it is ahead of logd", SOON, || size() > before + (1 << 18));
         kit::kill(writer_pid, libc::SIGKILL);
