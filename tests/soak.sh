@@ -43,6 +43,7 @@ until is_over; do
     seeded_check twenty LAB_NIGHTLY=1 CHECKS='@(up|twenty)' tests/lab/run.sh
     seeded_check month WEEK_NODES=9 WEEK_DAYS=30 "${simulate[@]}" together all_are_together
 
+    # If no check has passed in this round, another round is pointless.
     if [ "$passed" = "$before" ]; then
         break
     fi

@@ -16,14 +16,14 @@ repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 # shellcheck source=tests/kit/debian.sh
 . "$repo/tests/kit/debian.sh"
 
-leave() {
+skip_all() {
     skip packages "$*"
     summary
     exit
 }
-[ "$(id -u)" = 0 ] || leave "not root: no root of Debian can be made"
+[ "$(id -u)" = 0 ] || skip_all "not root: no root of Debian can be made"
 for program in debootstrap lintian; do
-    command -v "$program" >/dev/null || leave "there is no $program here"
+    command -v "$program" >/dev/null || skip_all "there is no $program here"
 done
 scratch=${SCRATCH:-$(mktemp -d /var/tmp/clusteros-packages-XXXXXX)}
 root=${PACKAGES_ROOT:-$scratch/root}
@@ -44,11 +44,11 @@ if [ "${IN_NAMESPACE:-}" != yes ]; then
     IN_NAMESPACE=yes SCRATCH=$scratch exec "${isolated[@]}" --uts --ipc "$0" "$@"
 fi
 mount -t tmpfs tmpfs /run && mkdir /run/netns || exit
-leave_nothing_behind() {
+clean_up() {
     for name in a b; do stop "$name"; done 2>/dev/null
     rm -rf --one-file-system "$scratch" "$checks"
 }
-trap leave_nothing_behind EXIT
+trap clean_up EXIT
 
 # --- the files -----------------------------------------------------------------------------------------------------
 

@@ -40,7 +40,8 @@ new_host() {
     boot "$1" home "192.168.1.$((first_number + $2))" "$program"
 }
 
-# `control_unit HOST VERB UNIT` starts, stops or restarts one unit, and waits for that.
+# `control_unit HOST VERB UNIT` starts, stops or restarts one unit, and waits for that. Under systemd, node-agent is
+# named clusteros-node.
 control_unit() {
     if is_systemd; then
         on_host "$1" systemctl "$2" "clusteros-${3%-agent}"
@@ -63,11 +64,11 @@ status() { on_host "$1" node-agent status 2>&1 || true; }
 status_matches() { grep -qE -- "$2" <<<"$(status "$1")"; }
 status_lacks() { ! status_matches "$@"; }
 
-state_of() {
+left_flag_of() {
     on_host "$seed" node-agent status --json | jq -r --arg name "$1" '.missing[]? | select(.name == $name) | .left'
 }
 
-has_left() { [ "$(state_of "$1")" = true ] && [ -z "$(on_host "$seed" wg show wg0 peers)" ]; }
+has_left() { [ "$(left_flag_of "$1")" = true ] && [ -z "$(on_host "$seed" wg show wg0 peers)" ]; }
 
 # `both_are_connected` succeeds if both nodes are healthy, and answer through the mesh.
 both_are_connected() {
@@ -120,7 +121,7 @@ begin() {
 renew_invitation() {
     has_one_problem || return
     write_invitation "$pc" || return
-    is_systemd || { key_in_a_variable "$pc" && control_unit "$pc" restart node-agent; }
+    is_systemd || { warns_of_key_in_a_variable "$pc" && control_unit "$pc" restart node-agent; }
 }
 outdated_key() {
     write_invitation "$pc" || return
@@ -250,7 +251,7 @@ restart_without_an_address() {
     connects
 }
 
-# `starts_soon HOST` checks the promise that no fault holds systemd up for longer.
+# `starts_soon HOST` checks the promise that no fault holds systemd up for more than 30 s.
 starts_soon() { on_host "$1" timeout 30 systemctl start clusteros-node || because "the start hangs or fails"; }
 # Stops the node, and forgets what a reboot would.
 stop_as_for_a_boot() {
@@ -357,8 +358,8 @@ copied_disk() {
     connects
 }
 
-# The node has stayed on since its removal.
 forget_and_invite() { rm -r "$scratch/$1/var/lib/cluster-os" && write_invitation "$1"; }
+# The seed removes a node that is still running.
 removed_node() {
     on_host "$seed" node-agent remove "$pc" || return
     cures "$pc" 'has expelled this node' forget_and_invite "$pc" || return
@@ -383,7 +384,7 @@ wrong_address() {
     connects
 }
 
-# The owner fills the placeholder in.
+# The remedy is `node-agent join ADDRESS`, in which the owner must replace ADDRESS.
 unknown_seeds() {
     local lost=${supervisor}lost
     new_host "$lost" 3 || return
@@ -405,7 +406,7 @@ unknown_seeds() {
 }
 
 # `docker exec` gives a command the variables of the container, which would undo a new key in node.yaml.
-key_in_a_variable() {
+warns_of_key_in_a_variable() {
     [[ $(on_host "$1" CLUSTER_AUTH_KEY=key node-agent status) == *'create its container anew with that CLUSTER_AUTH_KEY'* ]]
 }
 

@@ -122,7 +122,7 @@ fn nodes_without_the_key_cannot_join() {
     }
 
     if std::env::var_os("UNDER_TEST").is_none() {
-        // Twelve refusals of two kinds: each kind is logged once, with the sender.
+        // The many refusals are of at most two kinds. The log has one line for each kind, with the sender.
         let log = agents[0].log();
         let refusals = log.lines().filter(|line| line.contains("Stream refused")).count();
         assert!((1..=2).contains(&refusals), "{refusals}: {log}");

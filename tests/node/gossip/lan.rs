@@ -31,6 +31,7 @@ impl Lan {
             batch += &format!("link add {switch}{number} up type bridge\n");
         }
         batch += &format!("address add 10.{number}.1.254/24 dev ask{number}\n");
+        // A veth pair joins `near` and `far`. Its ends are `wire` and, spelled backwards, `eriw`.
         batch += &format!("link add wire{number} type veth peer name eriw{number}\n");
         batch +=
             &format!("link set wire{number} master near{number} up\nlink set eriw{number} master far{number} up\n");

@@ -26,8 +26,9 @@ const KEY: &str = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=";
 /// other repairs only change the test's own namespaces.
 const IGNORED_FINDINGS: &str = "cgroup-v2 cgroup-namespace controllers evacuated kernel-sysctls inotify modules pids";
 
-/// The settings of a k3s that writes no data. It has an API if `STAND_IN_API` names the file that lists the requests.
-/// The script `STAND_IN_API.sh` may answer them; without it the cluster has no nodes or pods.
+/// The settings of a k3s that writes no data. It serves an API only if both `STAND_IN_API` and `STAND_IN_STAYS` are
+/// set: otherwise the first `api_server` in `start` replaces the shell. `STAND_IN_API` names the file that lists the
+/// requests. The script `STAND_IN_API.sh` may answer them; without it the cluster has no nodes or pods.
 const K3S: &str = r#"
 version="${STAND_IN_VERSION:-$version} (stand-in)"
 start() {

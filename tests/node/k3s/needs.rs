@@ -15,7 +15,7 @@ fn sandbox(name: &str) -> Sandbox {
 #[track_caller]
 fn assert_refused(sandbox: &Sandbox, line: &str) {
     let result = sandbox.run(&["k3s"]);
-    // wg0 may appear a moment later, so this error is retried.
+    // Exit code 78 is final. wg0 may appear a moment later, so its error has code 1 and the start is retried.
     let code = if line.starts_with("wg0:") { 1 } else { 78 };
     assert_eq!(result.code, Some(code), "{}", result.err);
     let errors: Vec<&str> = result.err.lines().filter_map(|line| line.strip_prefix("node-agent: error: ")).collect();
@@ -265,14 +265,14 @@ fn an_unusable_kmsg_is_refused_with_the_docker_flags_that_fix_it() {
     need!(restricted.trim() == "1", "kernel.dmesg_restrict is not 1");
 
     let mut sandbox = sandbox("kmsg");
-    let node = "mknod /dev/kmsg c 1 11";
+    let make_device = "mknod /dev/kmsg c 1 11";
     let bind = "to bind /dev/null over /dev/kmsg needs CAP_SYS_ADMIN";
 
     // The columns: the mount options of /dev, the command that prepares /dev/kmsg, the dropped capabilities, and the
     // expected cause.
     for (options, kmsg, without, seen) in [
-        ("mode=755,nodev", node, "-sys_admin", format!("permission denied; {bind}")),
-        ("mode=755", node, "-sys_admin,-syslog", format!("operation not permitted; {bind}")),
+        ("mode=755,nodev", make_device, "-sys_admin", format!("permission denied; {bind}")),
+        ("mode=755", make_device, "-sys_admin,-syslog", format!("operation not permitted; {bind}")),
         ("mode=755", "mount -o remount,ro /dev", "-sys_admin", "no such file or directory".to_owned()),
     ] {
         sandbox.before = dev(options, kmsg);
@@ -288,7 +288,7 @@ fn an_unusable_kmsg_is_refused_with_the_docker_flags_that_fix_it() {
     }
 
     // Simulates the effect of the suggested flags.
-    sandbox.before = dev("mode=755", node);
+    sandbox.before = dev("mode=755", make_device);
     sandbox.wrapper = "setpriv --bounding-set=-sys_admin".to_owned();
     assert_starts(&sandbox);
     assert_eq!(sandbox.reported("kmsg"), "opens");

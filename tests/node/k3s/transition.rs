@@ -35,7 +35,7 @@ fn node(name: &str, is_server: bool) -> Sandbox {
 
 /// Starts this version with this node.yaml. Returns `None` if k3s has run. Otherwise returns the exit code and the last
 /// line of stderr.
-fn refusal(sandbox: &mut Sandbox, version: &str, settings: &str) -> Option<String> {
+fn try_start(sandbox: &mut Sandbox, version: &str, settings: &str) -> Option<String> {
     sandbox.set("VERSION", version);
     sandbox.write("etc/cluster-os/node.yaml", settings);
     sandbox.write("environment", "");
@@ -49,7 +49,7 @@ fn refusal(sandbox: &mut Sandbox, version: &str, settings: &str) -> Option<Strin
 /// Checks that both the start and `config` refuse a change.
 #[track_caller]
 fn assert_refused(sandbox: &mut Sandbox, version: &str, settings: &str, remedy: &str) {
-    let said = refusal(sandbox, version, settings).expect("a refusal");
+    let said = try_start(sandbox, version, settings).expect("a refusal");
     assert!(said.starts_with("78 "), "{said}");
     assert!(said.contains(remedy), "{said}");
 
@@ -62,19 +62,19 @@ fn assert_refused(sandbox: &mut Sandbox, version: &str, settings: &str, remedy: 
 fn a_server_moves_by_one_minor_version_after_a_snapshot() {
     need!(kit::no_namespaces());
     let mut server = node("versions", true);
-    assert_eq!(refusal(&mut server, "1.33.4", ""), None);
+    assert_eq!(try_start(&mut server, "1.33.4", ""), None);
     assert_refused(&mut server, "1.36.2", "", "skips a minor version");
     assert_refused(&mut server, "1.34.1", "", "first upgrade to the newest k3s 1.33");
-    assert_eq!(refusal(&mut server, "1.33.9", ""), None);
+    assert_eq!(try_start(&mut server, "1.33.9", ""), None);
 
     // A directory in place of the temporary file makes the snapshot fail.
     let obstacle = server.path(&format!("{DATABASES}/before-minor-upgrade.db.part"));
     std::fs::create_dir(&obstacle).expect("a directory");
-    kit::assert_contains(refusal(&mut server, "1.34.1", "").expect("no start without a snapshot"), "unable to write");
+    kit::assert_contains(try_start(&mut server, "1.34.1", "").expect("no start without a snapshot"), "unable to write");
     std::fs::remove_dir(obstacle).expect("removed");
 
     for version in ["1.34.1", "1.34.2", "1.34.1"] {
-        assert_eq!(refusal(&mut server, version, ""), None);
+        assert_eq!(try_start(&mut server, version, ""), None);
     }
     for (step, data) in [("minor", b"1.33.9"), ("patch", b"1.34.1")] {
         let saved = std::fs::read(server.path(&format!("{DATABASES}/before-{step}-upgrade.db"))).expect("a snapshot");
@@ -82,26 +82,26 @@ fn a_server_moves_by_one_minor_version_after_a_snapshot() {
     }
 
     assert_refused(&mut server, "1.33.9", "", "etcd restore /var/lib/rancher/k3s/server/db/before-minor-upgrade.db");
-    assert_eq!(refusal(&mut server, "1.36.2", "k3s: {ignore: [version-1.36]}"), None);
+    assert_eq!(try_start(&mut server, "1.36.2", "k3s: {ignore: [version-1.36]}"), None);
 }
 
 #[test]
 fn harmful_options_start_only_on_data_without_a_record() {
     need!(kit::no_namespaces());
     let mut server = node("options", true);
-    assert_eq!(refusal(&mut server, "1.35.1", ""), None);
+    assert_eq!(try_start(&mut server, "1.35.1", ""), None);
     assert_refused(&mut server, "1.35.1", "k3s: {server: {secrets-encryption: true}}", "k3s secrets-encrypt enable");
     assert_refused(&mut server, "1.35.1", "k3s: {server: {flannel-external-ip: true}}", "unencrypted");
 
     let both = "k3s: {server: {secrets-encryption: true, flannel-external-ip: true}}";
     std::fs::remove_file(server.path("var/lib/rancher/k3s/clusteros-setup.json")).expect("a record");
-    assert_eq!(refusal(&mut server, "1.37.0", both), None);
+    assert_eq!(try_start(&mut server, "1.37.0", both), None);
     server.write("run/cluster-os/peers.json", &peers("10.42.0.7"));
     let status = server.run(&["status", "--json"]).out;
     assert!(status.contains("had no record"), "{status}");
     assert!(status.contains("flannel-external-ip sends"), "{status}");
 
-    assert_eq!(refusal(&mut server, "1.37.0", both), None);
+    assert_eq!(try_start(&mut server, "1.37.0", both), None);
     kit::assert_contains(server.run(&["config"]).out, "flannel-external-ip: it sends");
 }
 
@@ -115,14 +115,14 @@ fn an_agent_starts_a_new_minor_version_only_after_its_server() {
     // No request may go to the proxy for image pulls.
     agent.set("HTTPS_PROXY", "http://127.0.0.1:1");
     agent.set("SERVERS", "1.34.3");
-    assert_eq!(refusal(&mut agent, "1.34.9", ""), None);
+    assert_eq!(try_start(&mut agent, "1.34.9", ""), None);
 
-    let said = refusal(&mut agent, "1.35.5", "").expect("a refusal");
+    let said = try_start(&mut agent, "1.35.5", "").expect("a refusal");
     assert!(said.starts_with("70 "), "{said}");
     assert!(said.contains("too new for a server that runs 1.34.3"), "{said}");
 
     agent.set("SERVERS", "1.35.0");
-    assert_eq!(refusal(&mut agent, "1.35.5", ""), None);
+    assert_eq!(try_start(&mut agent, "1.35.5", ""), None);
 }
 
 #[test]
@@ -130,7 +130,7 @@ fn a_proxy_serves_image_pulls_and_not_the_mesh() {
     need!(kit::no_namespaces());
     let mut server = node("proxy", true);
     let variables = |server: &mut Sandbox, settings| {
-        assert_eq!(refusal(server, "1.35.1", settings), None);
+        assert_eq!(try_start(server, "1.35.1", settings), None);
         let all = server.text("environment");
         let mut lines = Vec::from_iter(all.lines().filter(|line| line.contains("_PROXY=")));
         lines.sort_unstable();
@@ -155,7 +155,7 @@ fn k3s_gets_no_empty_list_and_no_name_server_with_a_zone() {
     need!(kit::no_namespaces());
     let mut server = node("input", true);
     server.write("etc/resolv.conf", "nameserver 192.0.2.1\nnameserver fe80::1%eth0\n");
-    assert_eq!(refusal(&mut server, "1.35.1", "k3s: {server: {node-taint: []}}"), None);
+    assert_eq!(try_start(&mut server, "1.35.1", "k3s: {server: {node-taint: []}}"), None);
 
     let yaml = server.text("etc/rancher/k3s/config.yaml");
     assert!(!yaml.contains("node-taint"), "{yaml}");

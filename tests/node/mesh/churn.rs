@@ -301,11 +301,11 @@ struct Session {
 impl Sessions {
     /// Checks that no session between these nodes was lost since the last call.
     #[track_caller]
-    fn check(&mut self, quiet: &[&RunningNode]) {
-        let keys: BTreeSet<WgKey> = quiet.iter().map(|running| running.node.key).collect();
-        for (at, running) in quiet.iter().enumerate() {
+    fn check(&mut self, undisturbed: &[&RunningNode]) {
+        let keys: BTreeSet<WgKey> = undisturbed.iter().map(|running| running.node.key).collect();
+        for (at, running) in undisturbed.iter().enumerate() {
             let held: Vec<_> = running.node.dump().peers.into_iter().filter(|peer| keys.contains(&peer.key)).collect();
-            assert_eq!(held.len(), quiet.len() - 1, "a peer was removed: {}", running.log());
+            assert_eq!(held.len(), undisturbed.len() - 1, "a peer was removed: {}", running.log());
             for peer in held {
                 let new = Session { handshake: peer.handshake.expect("a session").secs(), rx: peer.rx };
                 let old = self.0.insert((at, peer.key), new).unwrap_or(new);

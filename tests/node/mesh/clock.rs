@@ -14,7 +14,7 @@ use nix::sys::time::TimeSpec;
 use nix::time::{ClockId, clock_settime};
 
 use crate::internet::nft;
-use crate::namespaces::{Node, no_kernel_wireguard, no_machine, no_wireguard, now};
+use crate::namespaces::{Node, no_kernel_wireguard, no_own_machine, no_wireguard, now};
 use crate::repair::pair;
 use crate::running_node::RunningNode;
 use kit::need;
@@ -75,7 +75,7 @@ fn kill_and_delete_clock_file(two: RunningNode) -> Node {
 /// The kernel refuses a handshake with an older timestamp than the last one of the same key.
 #[test]
 fn a_node_whose_clock_is_a_day_back_is_connected_within_ten_seconds() {
-    need!(no_kernel_wireguard().or_else(no_machine));
+    need!(no_kernel_wireguard().or_else(no_own_machine));
     let clock = Clock::new();
     clock.set(DAY);
     let (one, two) = pair();
@@ -127,7 +127,7 @@ fn a_node_whose_clock_is_a_day_back_is_connected_within_ten_seconds() {
 /// The clock of a running node is set back so far that the saved time is behind, too.
 #[test]
 fn a_node_that_runs_while_its_clock_is_a_day_back_is_connected_within_ten_seconds() {
-    need!(no_kernel_wireguard().or_else(no_machine));
+    need!(no_kernel_wireguard().or_else(no_own_machine));
 
     let clock = Clock::new();
     clock.set(DAY);
@@ -169,7 +169,7 @@ fn an_invalid_saved_time_is_a_warning_and_a_container_never_sets_the_clock() {
     need!(no_wireguard());
 
     // Starts a container's node with this saved time, and returns its warning, if any.
-    let log_for_clock_file = |text: &str| {
+    let warning_for_clock_file = |text: &str| {
         let node = Node::new();
         fs::write(clock_file(&node), text).expect("the time");
         let before = now();
@@ -187,20 +187,20 @@ fn an_invalid_saved_time_is_a_warning_and_a_container_never_sets_the_clock() {
     let unable = "node-agent: warning: unable to use the time in FILE: ";
     let left = "; it is ignored, and written again";
     assert_eq!(
-        log_for_clock_file("soon\n"),
+        warning_for_clock_file("soon\n"),
         format!("{unable}it is damaged: not a number of seconds since 1970{left}")
     );
 
     let far = "4294967295 seconds since 1970 are more than ten years after this program was built";
-    assert_eq!(log_for_clock_file("4294967295\n"), format!("{unable}{far}{left}"));
+    assert_eq!(warning_for_clock_file("4294967295\n"), format!("{unable}{far}{left}"));
 
-    let behind = log_for_clock_file(&format!("{}\n", now() + DAY));
+    let behind = warning_for_clock_file(&format!("{}\n", now() + DAY));
     assert!(behind.starts_with("node-agent: warning: unable to set the clock forward from "), "{behind}");
     let suffix = ", when this node was up last: this is a container, and the clock is its host's; set it on the host, or other nodes may not \
                hear this one at once";
     assert!(behind.ends_with(suffix), "{behind}");
 
-    assert_eq!(log_for_clock_file(&format!("{}\n", now() - DAY)), "");
+    assert_eq!(warning_for_clock_file(&format!("{}\n", now() - DAY)), "");
 }
 
 /// Namespaces share the clock, so no node can have a different time. The test therefore binds the clock port of the

@@ -298,9 +298,9 @@ fn a_cloned_identity_is_named_on_every_node() {
     let reason_contains = |on: usize, of: usize, text: &str| {
         peer(&running_nodes[on], name(of))["reason"].as_str().is_some_and(|reason| reason.contains(text))
     };
-    let own = "it carries this node's own identity under another name (a copied disk?)";
+    let same_identity = "it carries this node's own identity under another name (a copied disk?)";
     wait_until("each of the two names the other one", EVENTUALLY, || {
-        reason_contains(0, 2, own) && reason_contains(2, 0, own)
+        reason_contains(0, 2, same_identity) && reason_contains(2, 0, same_identity)
     });
     wait_until("the third node names the older one", EVENTUALLY, || {
         reason_contains(1, 0, "its node id is held by member ")

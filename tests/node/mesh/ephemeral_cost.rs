@@ -32,6 +32,7 @@ static PLUGGING: Mutex<()> = Mutex::new(());
 fn join_and_leave(cluster: &Cluster, number: u8) {
     let mut node = Node::new();
     node.ephemeral = "true";
+    // This is the address of node 1.
     node.join = "198.51.100.6";
     {
         let _guard = PLUGGING.lock().expect("no node has failed");

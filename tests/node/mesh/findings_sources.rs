@@ -164,6 +164,7 @@ fn a_damaged_ledger_stops_the_channel_until_the_owner_removes_it() {
 fn a_machine_that_has_left_sends_nothing_and_the_new_key_ends_the_leak() {
     need!(no_machines());
     let site = Site::new();
+    // Plans a machine whose two URLs for alerts end with `path`.
     let with_urls =
         |number, path: &str| site.plan(number).settings(&site.alerts().replace("', ", &format!("{path}', ")));
     let machines =

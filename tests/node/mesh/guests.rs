@@ -151,7 +151,8 @@ fn a_guest_whose_gateway_is_gone_is_reported_and_the_advice_renews_it() {
     kit::assert_lacks(cluster.run(2, &["guest", "list"]), "review");
 }
 
-/// The agent checks the device at each link event, and turns forwarding on at each check.
+/// The agent checks the device at each link event, and turns forwarding on at each check. If that caused a link event,
+/// the checks would never end.
 #[test]
 fn enabling_forwarding_again_causes_no_link_event() {
     need!(no_network());

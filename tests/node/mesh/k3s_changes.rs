@@ -413,6 +413,7 @@ fn a_second_kubernetes_is_joined_by_no_node_and_the_remedy_ends_it() {
     let start_founder = |number, ca| {
         fs::write(site.shared.join("ca"), ca).expect("a file");
         let mut plan = founder(&site, number).settings(&site.alerts());
+        // n2 gets no seed, so it starts alone and founds a Kubernetes cluster of its own.
         plan.node_yaml = plan.node_yaml.replace("n2, bootstrap_peers: [203.0.113.1]", "n2, bootstrap: true");
         let machine = plan.start();
         await_k3s(&machine, FIRST);

@@ -10,7 +10,7 @@ use clusteros_init::agent::wg::Links;
 use clusteros_init::mesh::Identity;
 use zeroize::Zeroizing;
 
-use crate::namespaces::{Node, block_on, no_kernel_wireguard, no_machine, now};
+use crate::namespaces::{Node, block_on, no_kernel_wireguard, no_own_machine, now};
 use crate::repair;
 use crate::running_node::SETTLE_TIMEOUT;
 use crate::tunnels::{many, pair};
@@ -150,7 +150,8 @@ fn taking_a_link_down_costs_less_than_deleting_it() {
         })
     };
 
-    // A debug build starts slowly: in an emulated machine it takes seconds.
+    // A debug build starts slowly: in an emulated machine it takes seconds. The run without peers measures that time,
+    // and the check subtracts it.
     let start = time_down(0);
     let whole = time_down(1000);
     eprintln!(
@@ -193,7 +194,7 @@ fn modprobe(arguments: &[&str]) -> bool {
 
 #[test]
 fn a_kernel_that_learns_wireguard_takes_over_when_the_unit_restarts() {
-    need!(no_kernel_wireguard().or_else(no_machine));
+    need!(no_kernel_wireguard().or_else(no_own_machine));
 
     let module = Module::remove();
     let (one, two) = repair::pair();

@@ -113,8 +113,8 @@ fn await_new_psk([one, two]: &[RunningNode; 2], last: &Psk) -> Psk {
     peer(one).psk
 }
 
-/// The output of `keys list --json`, which must be the same on both nodes: each key, the number of nodes that hold it,
-/// and the number of nodes that use it.
+/// The output of `keys list --json`: each key, the number of nodes that hold it, and the number of nodes that use it.
+/// Checks that both nodes have answered.
 #[track_caller]
 fn listed(of: &RunningNode) -> Vec<(String, u64, u64)> {
     let (code, out, err) = of.cli(&["keys", "list", "--json"]);

@@ -279,6 +279,7 @@ fn a_machine_of_0_2_0_blocks_ecdsa_signatures_and_keeps_new_keys_after_a_rollbac
     assert_eq!(old.version(), "2");
     assert!(!old.is_settled());
     new.power_off();
+    // Each power cut uses up one boot attempt of version 2, until the machine rolls back.
     while old.version() == "2" {
         assert_boots_with_only_b(&site, old);
     }

@@ -248,6 +248,7 @@ fn a_thief_of_the_key_is_shut_out_by_a_rotation_and_its_node_says_why() {
     cluster.run(1, &["keys", "rotate"]);
 
     let mut node = Node::new();
+    // This is the address of node 1.
     node.join = "198.51.100.6";
     let thief = cluster.add(node, Gossip::Ours);
     cluster.await_status(thief, "this node's key is superseded");

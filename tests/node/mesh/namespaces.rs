@@ -40,7 +40,7 @@ pub fn no_kernel_wireguard() -> Option<String> {
 }
 
 /// Why a test must not change kernel modules or the clock here; `None` if it may.
-pub fn no_machine() -> Option<String> {
+pub fn no_own_machine() -> Option<String> {
     std::env::var_os("OWN_MACHINE").is_none().then(|| "this is no machine of the tests' own".to_owned())
 }
 

@@ -383,6 +383,7 @@ fn an_older_node_that_is_off_holds_up_a_rotation_also_on_a_node_that_never_met_i
 
     let mut cluster = cluster(&[THIS, V0_1_0B]);
     let mut older = cluster.power_off(2);
+    // Node 1 has this version already. The installation only restarts it, so that its gossip forgets the older node.
     install(&mut cluster, 1, THIS);
     let new = cluster.add(Node::new(), Gossip::Ours);
 

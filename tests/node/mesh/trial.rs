@@ -189,7 +189,7 @@ fn an_image_that_breaks_logins_or_services_is_rolled_back_also_with_a_damaged_ba
     assert!(told.contains("must be owned by"), "{told}");
     assert!(told.contains("trial.json was damaged"), "{told}");
 
-    // The owner accepts the fault.
+    // The owner accepts the fault by deleting the baseline during the trial.
     install(&site, &machine, "4", NO_LOGIN);
     machine.shell("initctl reboot");
     eventually("the trial waits", || machine.console().contains("4 is not good yet: a login by SSH fails"));

@@ -111,15 +111,15 @@ fn the_hosts_ipv6_forwarding_is_turned_off_again_unless_another_program_has_set_
         let path = |name: &str| format!("/proc/sys/net/ipv6/conf/{name}/forwarding");
         let state = || ["all", "wire"].map(|name| kit::read(path(name)).expect("a setting") == "1\n");
 
-        // With `is_wanted`, another program turns forwarding on meanwhile.
-        for is_wanted in [false, true] {
+        // With `is_set_by_other`, another program turns forwarding on meanwhile.
+        for is_set_by_other in [false, true] {
             block_on(forwarding::enable_host_ipv6("wg0", &mark)).expect("forwarding");
             assert_eq!(state(), [true, false]);
-            if is_wanted {
+            if is_set_by_other {
                 fs::write(path("all"), "1").expect("a setting");
             }
             forwarding::restore_host_ipv6(&mark).expect("restored");
-            assert_eq!(state(), [is_wanted; 2]);
+            assert_eq!(state(), [is_set_by_other; 2]);
             assert!(!mark.exists());
         }
     });

@@ -22,7 +22,8 @@ use kit::{EVENTUALLY, within};
 /// a drain.
 const ROLLOUT_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// The settings of a k3s that only answers requests. The state of Kubernetes is in `/shared`.
+/// The settings of a k3s that only answers requests. The state of Kubernetes is in `/shared`. A PATCH that
+/// cordons a node changes its file `NAME.node`, and appends the node and the client to `told`.
 const API: &str = r#"
 answer() { answer_about_nodes "$@"; }
 answer_about_nodes() {
@@ -147,6 +148,7 @@ fn machines_are_upgraded_one_after_another() {
         _ => k3s_agent(&site, number).units(HOLD).start(),
     });
     await_connected(&machines);
+    // The owner runs the command on `own`. `first` and `second` are named by their order in the rollout.
     let [own, first, second, container] = machines.each_ref().map(|machine| &machine.name);
     let versions = |machines: &[Machine]| machines[..3].iter().map(Machine::version).collect::<Vec<_>>();
 

@@ -59,7 +59,7 @@ fn play(name: &str, secret: &str) -> Count {
     let mut last_seq = 0;
     for section in sections {
         let seq = section.first_seq();
-        let is_new_connection = section.begins_with_handshake();
+        let is_new_connection = section.opens_connection();
         let seq_starts_again = last_seq == 0 || seq.is_some_and(|seq| seq <= last_seq);
         // A transcript does not show which connection a section has used, so the replay infers it.
         match section.parts.first() {

@@ -47,7 +47,8 @@ impl Section {
         self.first_header().map(|header| header.get("Seq").number())
     }
 
-    pub fn begins_with_handshake(&self) -> bool {
+    /// Whether the section opens a connection. All such sections but one begin with a handshake.
+    pub fn opens_connection(&self) -> bool {
         self.title == "no handshake"
             || self.first_header().is_some_and(|header| header.get("Command").text() == "handshake")
     }

@@ -81,16 +81,16 @@ fn two_homes_on_slow_uplinks_calm_down() {
     // At rest the homes may use a quarter of their two uplinks. Otherwise a storm of traffic could pass for rest.
     assert!(at_rest < 2 * u64::from(UPLINK.bytes_per_second) / 4, "{at_rest}");
 
-    for (name, disturb, count) in [
+    for (name, disturb, period_count) in [
         ("an outage", cut_line as fn(&TwoHomes), PERIODS_AFTER_OUTAGE),
         ("too little CPU", starve, PERIODS_AFTER_STARVATION),
     ] {
         disturb(&cluster);
-        let periods = Vec::from_iter((0..count).map(|_| (measure_rate(&uplinks), failures(&nodes))));
+        let periods = Vec::from_iter((0..period_count).map(|_| (measure_rate(&uplinks), failures(&nodes))));
         let pairs = nodes.iter().flat_map(|from| nodes.iter().map(move |to| (&from.node, &to.node)));
         let all_answer = pairs.filter(|(from, to)| from.key != to.key).all(|(from, to)| from.reaches(to));
 
-        let (last_rate, _) = periods[count - 1];
+        let (last_rate, _) = periods[period_count - 1];
         let ratio = last_rate as f64 / at_rest as f64;
         eprintln!("after {name}: {ratio:.2} times that, all pairs answer: {all_answer}; (rate, failures): {periods:?}");
         is_calm &= all_answer && ratio <= 2.0;

@@ -152,7 +152,7 @@ fn no_node_fails_when_the_server_closes_its_wireguard_port() {
     let nodes = cluster.nodes();
     await_full_mesh(&nodes);
 
-    // Each node pings the server meanwhile.
+    // This wait gives each node the time to ping the server before the port is closed.
     sleep(Duration::from_secs(10));
     let failed_at_start = failures(&nodes);
 

@@ -199,7 +199,7 @@ impl Firmware {
             umount2(&self.disk.join(name), MntFlags::MNT_DETACH).expect("unmounted");
         }
         nft(&self.plan.namespace, "flush ruleset");
-        // Only the kernel's WireGuard leaves its interface.
+        // The command may fail: wg0 outlives the machine's processes only with the kernel's WireGuard.
         Command::new("ip").args(["link", "delete", "wg0"]).output().expect("ip");
     }
 }

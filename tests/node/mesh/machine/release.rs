@@ -14,14 +14,14 @@ fn key() -> SigningKey {
 }
 
 /// Writes an upgrade to `version` that the operator has signed, and returns its path.
-pub fn upgrade(directory: &Path, version: &str, system: &str) -> String {
-    let sum: String = Sha256::digest(system).iter().map(|byte| format!("{byte:02x}")).collect();
+pub fn upgrade(directory: &Path, version: &str, image: &str) -> String {
+    let sum: String = Sha256::digest(image).iter().map(|byte| format!("{byte:02x}")).collect();
     let product = format!("clusteros {}", std::env::consts::ARCH);
-    let size = system.len();
+    let size = image.len();
     let head = format!("clusteros upgrade 1\nproduct {product}\nversion {version}\nsize {size}\nsha256 {sum}\n");
     let signature = STANDARD.encode(key().sign(head.as_bytes()).to_bytes());
     let path = directory.join(format!("{version}.upgrade"));
-    fs::write(&path, format!("{head}signature {signature}\n{system}")).expect("an upgrade");
+    fs::write(&path, format!("{head}signature {signature}\n{image}")).expect("an upgrade");
     path.to_str().expect("a path").to_owned()
 }
 
@@ -33,10 +33,10 @@ pub fn public_key() -> String {
 }
 
 /// Makes `version` the release of the channel. Like a real one, its file is not signed, and has a constant name.
-pub fn publish(directory: &Path, version: &str, system: &str) {
-    let signed = kit::read(upgrade(directory, version, system)).expect("an upgrade");
+pub fn publish(directory: &Path, version: &str, image: &str) {
+    let signed = kit::read(upgrade(directory, version, image)).expect("an upgrade");
     let (head, _) = signed.split_once("signature ").expect("a manifest");
-    fs::write(directory.join("new.upgrade"), format!("{head}signature none\n{system}")).expect("a release");
+    fs::write(directory.join("new.upgrade"), format!("{head}signature none\n{image}")).expect("a release");
     list(directory, version);
 }
 

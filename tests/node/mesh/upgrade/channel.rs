@@ -97,7 +97,7 @@ fn a_channel_upgrades_all_machines_but_only_with_a_signed_release_whose_pods_run
     let versions = |machines: &[Machine]| machines.iter().map(Machine::version).collect::<Vec<_>>();
     let says = |text: &'static str| move |machines: &[Machine]| machines[0].status().contains(text);
 
-    // The channel is not trusted.
+    // No upgrade starts with an empty channel, an unsigned file, or an index that names another version than the file.
     run_until(&machines, "an empty channel", says("upgrade    http://me@203.0.113.100:8080/c: channel.txt: "));
     // The check is repeated, because the command fails differently while the agent runs the same one.
     let read = || machines[0].shell("node-agent upgrade --channel");
@@ -113,7 +113,7 @@ fn a_channel_upgrades_all_machines_but_only_with_a_signed_release_whose_pods_run
     run_until(&machines, "a lying index", says("and channel.txt says otherwise"));
     assert!(machines.iter().all(|machine| ledger(machine)["attempt"].is_null()));
 
-    // The first machine is Ready with this image, but starts no pod.
+    // The first machine that boots this image becomes Ready, but starts no pod.
     list(directory, "2");
     let has_stopped = |machines: &[Machine]| machines.iter().any(|it| it.status().contains("2 has failed here once"));
     run_until(&machines, "a rollback", has_stopped);

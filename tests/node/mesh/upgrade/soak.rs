@@ -83,8 +83,9 @@ fn an_outage_during_the_soak_bars_no_release_and_the_owner_need_not_wait_for_the
 fn a_slow_shutdown_keeps_the_release_for_which_it_reboots() {
     need!(no_machines());
     let site = Site::new();
-    // While this unit stops, the owner's command ends, as with its login. The agent still runs, and looks for an
-    // abandoned image once a minute and whenever its ledger is written.
+    // The stop of this unit kills the owner's command, as the end of the owner's SSH session would. The agent still
+    // runs, and looks for an abandoned image once a minute and whenever its ledger is written. So the stop also
+    // rewrites the ledger each second.
     let database = "[unit.db]
         exec = ['sleep', '9999']
         needs = ['node-agent']
