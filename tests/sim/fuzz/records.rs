@@ -59,7 +59,7 @@ fn owned((tag, value): (&str, &str)) -> (String, String) {
 fn check_decoding(name: &str, tags: &Tags) {
     let (keyring, record, _) = valid_record();
     match Record::decode(name, tags, keyring) {
-        // The first generation is not signed.
+        // The signature does not cover the field `first`, so only that field may differ.
         Ok(read) => assert_eq!(Record { first: None, ..read }, *record),
         Err(error) => {
             let message = error.to_string();

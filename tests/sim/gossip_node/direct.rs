@@ -95,6 +95,7 @@ fn a_query_under_the_old_key_is_not_sent_on_after_a_switch() {
         request(&mut world, agent, "own-key", &mut [("Key", &key(8)), ("Step", &step)]);
 
         world.run(Duration::from_secs(3));
+        // The other node writes a keyring file only if the thief's query has reached it.
         assert_eq!(world.hosts[1].keyring.is_some(), is_sent_on, "{step}");
     }
 }

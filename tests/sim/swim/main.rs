@@ -237,7 +237,7 @@ fn span(nodes: usize) -> Duration {
 }
 
 /// The simulated time with 20 % packet loss, which takes more computation. In the largest cluster no false suspicion
-/// times out within 20 s.
+/// times out within 20 s, so that cluster runs for 40 s.
 fn lossy_span(nodes: usize) -> Duration {
     if nodes <= MAX_DEFAULT_NODES {
         span(nodes)
@@ -331,7 +331,7 @@ fn recovery_under_loss(seed: u64, nodes: usize, percent: u32) -> SceneResult {
     SceneResult { text, figures: figures.into() }
 }
 
-/// The number of runs: `runs` if figures are requested and the cluster is small enough, one otherwise.
+/// The number of runs: `runs` if `SWIM_NODES` is set and the cluster is small enough, one otherwise.
 fn run_count(nodes: usize, runs: u64) -> u64 {
     if std::env::var_os("SWIM_NODES").is_some() && nodes <= MAX_FULL_RUN_NODES { runs } else { 1 }
 }

@@ -159,7 +159,7 @@ pub struct World {
     pub cut: bool,
     /// The slow uplinks; with `None`, no packet waits in a queue.
     pub uplinks: Option<Uplinks>,
-    /// Whether nodes try to reach lost members, as in Serf (section 3.7).
+    /// Whether nodes try to reach lost members, as in Serf.
     pub reconnect: bool,
     pub traffic: Traffic,
     pub log: Vec<LogEntry>,
@@ -384,6 +384,7 @@ impl World {
         }
         match what {
             SimEvent::Tick => {
+                // The event is stale if the node's tick has been rescheduled since.
                 if self.nodes[node].tick_at != Some(at) {
                     return;
                 }

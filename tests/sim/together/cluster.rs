@@ -355,7 +355,7 @@ impl Cluster {
 
             // A rotation during the partition must succeed if the operator's side has the majority.
             let operator = homes[self.rng.below(nodes)];
-            // A node that has restarted in isolation does not know any failed member either.
+            // Gossip forgets failed members after 24 hours, or earlier if the node restarts in isolation.
             let node = self.world.hosts[operator].node.as_ref().expect("it runs");
             let forgotten = node.serf().members().all(|member| member.status == Status::Alive);
             assert!(forgotten || hours < 24, "gossip has not forgotten after {hours} hours");
@@ -685,8 +685,8 @@ impl Cluster {
             }
             for other in present.iter().filter(|other| *other != at) {
                 let seen = node.serf().member(&self.names[*other]).map(|member| member.status);
-                // As in Serf, a node counts as alive if it rejoined across a partition that its leave intent never
-                // crossed, and so has never refuted that intent.
+                // `Leaving` counts as alive. As in Serf, a node keeps that status if it rejoined across a partition
+                // that its leave intent never crossed: it has then never refuted that intent.
                 let has_right_status = match self.world.hosts[*other].node {
                     Some(_) => matches!(seen, Some(Status::Alive | Status::Leaving)),
                     None => seen == Some(Status::Failed),

@@ -56,9 +56,11 @@ impl Cluster {
             let response = |result| reconciler::Event::Membership(Event::Response(ticket, result));
             let (delay, leg) = match leg {
                 Leg::Request(to, bytes) => self.serve(from, to, bytes),
-                Leg::Response(to, _) if !self.passes(from, to) => (RESPONSE_TIMEOUT, Leg::Timeout(NoResponse::NoAgent)),
-                Leg::Response(to, bytes) => {
-                    let bytes = self.receive(to, from, bytes);
+                Leg::Response(responder, _) if !self.passes(from, responder) => {
+                    (RESPONSE_TIMEOUT, Leg::Timeout(NoResponse::NoAgent))
+                }
+                Leg::Response(responder, bytes) => {
+                    let bytes = self.receive(responder, from, bytes);
                     self.answer(from, run, response(Ok(bytes)));
                     continue;
                 }

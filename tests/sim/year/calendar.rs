@@ -249,6 +249,7 @@ impl Calendar {
     /// Adds a release for each period, and the first and the last edit.
     fn with_releases(mut self, periods: u64) -> Calendar {
         for period in 0..periods {
+            // The last release is broken, and those of the other calm periods are good.
             let is_good = match periods - period {
                 1 => false,
                 2..=CALM_PERIODS => true,
@@ -307,7 +308,8 @@ impl Calendar {
         self.rng.next() % limit
     }
 
-    /// An agent whose certificate can be renewed.
+    /// A random agent whose certificate can be renewed. This skips four machines: the three servers, and the first
+    /// agent, whose certificate may be stuck.
     fn agent(&mut self) -> usize {
         (self.servers[0] + 4 + self.rng.below(MACHINES - 4)) % MACHINES
     }

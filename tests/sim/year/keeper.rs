@@ -20,7 +20,7 @@ impl World {
     /// The agent's task for upgrades. It polls each minute; here it skips the polls that would find nothing to do.
     pub fn follow_channel(&mut self, at: usize) {
         if self.machines[at].disk.has_untold_rollback {
-            // The machine itself always answers.
+            // The machine itself always answers, so a single answer means that no other machine has heard.
             let has_told_another = self.share_with_all(at).len() != 1;
             self.machines[at].disk.has_untold_rollback = !has_told_another;
         }

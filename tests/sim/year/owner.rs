@@ -30,7 +30,7 @@ pub enum Edit {
     Everything,
     /// A firewall that the owner forgets to confirm.
     Unconfirmed,
-    /// A key that cluster.yaml does not have.
+    /// A misspelled setting, which cluster.yaml does not have.
     Typo,
     /// A firewall without port 22, which the owner confirms through the mesh.
     ClosedSsh,

@@ -230,6 +230,7 @@ impl World {
         machine.agent = None;
         machine.has_left = is_orderly;
         machine.is_restarting = false;
+        // Without a working mesh, no other machine hears that this one leaves.
         if machine.flaw.take() == Some(Flaw::Mesh) {
             machine.has_left = false;
             self.audit.disturbed = self.now;
@@ -283,6 +284,7 @@ impl World {
             if self.machines[at].has_power != has_power {
                 self.machines[at].has_power = has_power;
                 self.log(name, if has_power { "on" } else { "off" });
+                // For a machine that was off, this schedules the boot.
                 self.halt(at, false);
             }
         }

@@ -31,6 +31,7 @@ fn run(sites: &mut Sites, duration_ms: u64, upload_bytes_per_ms: usize) -> usize
     for _ in 0..duration_ms / STEP_MS {
         let now_ms = sites.network.now_ms;
         for (router, extra) in sites.network.routers.iter_mut().zip([upload_bytes_per_ms, 0]) {
+            // One packet of `STEP_MS` bytes in each step is one byte per millisecond.
             for _ in 0..GOSSIP_BYTES_PER_MS + extra {
                 router.uplink.send(now_ms, STEP_MS as usize);
             }
@@ -59,6 +60,7 @@ fn story(seed: u64) -> Result<(), String> {
     let at_rest = run(&mut sites, WINDOW_MS, 0);
 
     sites.network.routers[0].uplink.is_down = matches!(disturbance, Disturbance::Outage);
+    // The smallest upload and gossip together just fill the uplink.
     let upload_bytes_per_ms = if matches!(disturbance, Disturbance::Upload) { 49 + rng.below(20) } else { 0 };
     run(&mut sites, duration_ms, upload_bytes_per_ms);
     sites.network.routers[0].uplink.is_down = false;

@@ -320,6 +320,7 @@ fn released_nodes_keep_their_direct_tunnels() {
     sites.run(10_000);
 
     // A released node does not know that it is behind NAT, and only its own packets keep its router open.
+    // This call makes it send such a packet; the result does not matter.
     sites.reaches(server, inner);
     assert_eq!(sites.lost_ms(server, inner, 100_000), 0);
     assert_eq!(sites.lost_ms(one, public, 100_000), 0);

@@ -130,6 +130,7 @@ impl Network {
         for operation in operations {
             match operation {
                 Operation::Remove(key) => drop(host.tunnels.remove(key)),
+                // When keepalives are turned on again, the first one is due at once.
                 Operation::Update { key, keepalive: Some(0), .. } => {
                     host.tunnels.entry(*key).or_default().sent_ms = None
                 }

@@ -42,7 +42,7 @@ impl Scenario {
         let node = self.id(at);
         let membership = reconciler.membership();
         let mut listed = reconciler.members().into_iter().flatten();
-        // A node that has signed a statement is not forgotten.
+        // A node that has signed a statement stays in the ledger: it can only become dormant.
         let author = format!("\"author\":\"{node}\"");
         let mut entries = membership.ledger().entries();
         self.is_up(keeper)

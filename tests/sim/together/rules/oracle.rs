@@ -109,7 +109,8 @@ impl Scenario {
             let earlier = self.oracle.final_expulsions().cloned().collect();
             self.oracle.signed_after.insert(barrier.digest.clone(), earlier);
 
-            // A keeper signs the expulsion of another keeper only as the witness of a thief's statement.
+            // A keeper signs the expulsion of another keeper only as the witness of a thief's statement. So a barrier
+            // that expels a keeper does not come from a command of the owner.
             let is_command = self.keepers.iter().all(|keeper| !barrier.expels.contains(self.id(*keeper)));
             if !is_command || !self.keepers.contains(&at) {
                 continue;
@@ -189,7 +190,8 @@ impl Scenario {
         if status.standing != Standing::Member || !status.problems().is_empty() {
             return Ok(());
         }
-        // In the step in which a node switches its key, a datagram may have left before the switch.
+        // In the step in which a node switches its key, a datagram may have left before the switch. So only the
+        // second time under the same key is a violation.
         if before == Some(status.key) {
             return Err(Violation::of(2, format!("an expelled node reads the gossip of n{at}, whose status is good")));
         }

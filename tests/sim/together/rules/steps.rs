@@ -12,7 +12,7 @@ use crate::client::Purpose;
 use crate::journal::Held;
 use kit::gossip_world::address;
 
-/// Enough rotations for a summary.
+/// After this many rotations, the ledger is long enough to be compacted into a summary.
 pub const ROTATIONS_PER_SUMMARY: usize = 20;
 
 impl Scenario {

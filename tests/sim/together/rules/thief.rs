@@ -59,8 +59,8 @@ impl Thief {
             Value::Object(fields) => {
                 // Skips the WireGuard keys in statements, which look like cluster keys. Digests and nonces cannot be
                 // mistaken for keys: they have no base64 padding.
-                let private = fields.iter().filter(|(name, _)| *name != "statements");
-                private.for_each(|(_, item)| self.read_json(item, source));
+                let other_fields = fields.iter().filter(|(name, _)| *name != "statements");
+                other_fields.for_each(|(_, item)| self.read_json(item, source));
             }
             Value::Null | Value::Bool(_) | Value::Number(_) => {}
         }

@@ -144,6 +144,7 @@ impl World {
 
         // Without a valid certificate no k3s works, so none fails a trial.
         if self.now < self.certificate_expiry(at) {
+            // The simulated k3s refuses a negative option.
             if machine.system.is_some() && self.k3s_option(at) < 0 {
                 all.push(Bad::Option(self.k3s_option(at)));
             }
@@ -328,7 +329,7 @@ impl World {
     }
 
     /// Records a line of a post that says that cluster.yaml is stopped, as seen by `at`. Returns whether it is true.
-    pub(super) fn is_true_of_stop(&mut self, news: News, at: usize) -> bool {
+    pub(super) fn audit_stop_line(&mut self, news: News, at: usize) -> bool {
         let changes = &mut self.audit.changes;
         let record = &self.audit.machines[at];
         changes.is_stop_told = news != News::Recovery;

@@ -241,10 +241,10 @@ impl World {
     }
 
     /// Records a line of a post about a machine. Returns whether it is true, or `None` if it is about something else.
-    pub(super) fn is_true_of_machine(&mut self, sender: usize, item: &Item) -> Option<bool> {
+    pub(super) fn audit_machine_line(&mut self, sender: usize, item: &Item) -> Option<bool> {
         let Item { news, subject: Subject { kind, key, .. }, node, .. } = item;
         if *kind == Kind::Rollback && key == "stopped" {
-            return Some(self.is_true_of_stop(*news, index(node)));
+            return Some(self.audit_stop_line(*news, index(node)));
         }
         if *kind == Kind::Crash {
             let mut crashes = self.audit.machines[index(node)].crashes.iter_mut();

@@ -173,7 +173,7 @@ impl World {
         for item in &post.items {
             *self.audit.lines.entry(item.news).or_default() += 1;
             let is_true =
-                self.is_true_of_machine(sender, item).unwrap_or_else(|| self.is_true_of_upgrades(sender, item));
+                self.audit_machine_line(sender, item).unwrap_or_else(|| self.audit_upgrade_line(sender, item));
             assert!(is_true, "an alert that is not true: {item:?}");
         }
     }

@@ -111,7 +111,7 @@ impl World {
     }
 
     /// Records a line about upgrades, and returns whether it is true.
-    pub(super) fn is_true_of_upgrades(&mut self, sender: usize, item: &Item) -> bool {
+    pub(super) fn audit_upgrade_line(&mut self, sender: usize, item: &Item) -> bool {
         let now = self.now;
         let at = index(&item.node);
         let apart = select(self.all(), |other| !self.reaches(sender, other));
@@ -181,7 +181,8 @@ impl World {
 
         let has_moved = upgrades.last_turns.values().any(|(_, began)| *began >= since)
             || upgrades.rollbacks.keys().any(|(_, failed)| *failed >= release);
-        // A machine that has stood in for a keeper forgets what it has seen.
+        // The first two machines are the regular keepers. A later one only stands in while an earlier one is away, and
+        // then forgets what it has seen.
         let is_deputy = keeper >= 2 && records[..keeper].iter().any(|record| record.away.was_true_since(since));
         if has_moved || is_deputy || upgrades.blockage.absent.was_true_since(since) {
             return false;

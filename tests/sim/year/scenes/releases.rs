@@ -78,6 +78,7 @@ fn one_outage_of_a_nas_delays_a_good_release_and_after_two_it_needs_the_owners_c
         let mut world = cluster((3, 1));
         world.suffer(Incident::Release(Quality::Good));
         for _ in 0..outages {
+            // After the first rollback, the second try comes only on the next day.
             world.pass(if world.notices(&Kind::Rollback).is_empty() { 0 } else { 20 * HOUR });
             world.pass_until(|world| world.versions().contains(&1));
             world.pass(10 * MINUTE);

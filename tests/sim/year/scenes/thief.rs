@@ -52,10 +52,10 @@ impl World {
     /// Offers one of the owner's chains again, or continues it with a key whose removal every machine knows.
     fn offer_stolen(&mut self, chains: &[Chain]) {
         let base = &chains[self.rng.below(chains.len())];
-        let removed = self.serials().into_iter().min().expect("a machine") - 1;
-        // Draws one of the removed keys, or else the number `removed` itself, which stands for no forgery.
-        let key = self.rng.below(removed + 1);
-        let chain = if key < removed { forge(base, FIRST_KEY + key as u8) } else { base.clone() };
+        let removed_count = self.serials().into_iter().min().expect("a machine") - 1;
+        // Draws one of the removed keys, or else the number `removed_count` itself, which stands for no forgery.
+        let key = self.rng.below(removed_count + 1);
+        let chain = if key < removed_count { forge(base, FIRST_KEY + key as u8) } else { base.clone() };
 
         let head = chain.links.last().map(Link::digest);
         self.machines[THIEF].script.forged = Some(chain);

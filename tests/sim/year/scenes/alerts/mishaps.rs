@@ -30,7 +30,7 @@ fn a_sender_that_has_restarted_still_hands_over() {
     let sender = house.sender();
     let faulty = house.non_sender();
 
-    // Just after a poll, the sender resumes before another node takes over.
+    // The sender restarts just after a poll, so it is back before another node takes over.
     let messages = house.inbox.messages;
     house.pass_until(|house| house.inbox.messages > messages);
     house.start(sender);

@@ -211,7 +211,7 @@ fn failed_posts_are_retried_with_backoff_and_stop_the_heartbeat() {
     house.play(120 * MINUTE);
     assert!((30..=3 * 40).contains(&house.inbox.attempts.len()), "{}", house.inbox.attempts.len());
     assert!(statuses(&house).iter().all(|status| status.findings()[0].text.contains("fail: no route")));
-    // A heartbeat would have failed like the posts.
+    // No node has tried to send a heartbeat: it would have failed like the posts.
     for status in statuses(&house) {
         assert_eq!(status.heartbeat_failure, None);
     }
