@@ -103,8 +103,8 @@ ask_unbound() { in_container dig +time=2 +tries=1 @127.0.0.1 localhost | grep NO
 ask_redis() { in_container redis-cli ping | grep PONG; }
 ask_rsyslog() {
     local word=$RANDOM-$RANDOM
-    # This wait runs out while the service is off. The callers repeat the request.
     in_container logger "$word" || return
+    # This wait is short, because it runs out while the service is off. The callers repeat the request.
     within 5 in_container grep -q "$word" /var/log/syslog
 }
 ask_haproxy() { in_container sh -c 'echo "show info" | nc -w 5 -U /run/haproxy/admin.sock' | grep '^Name: HAProxy'; }

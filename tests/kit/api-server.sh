@@ -22,6 +22,7 @@ fake_k3s() {
     local program unpack
     program=$(mktemp) || return
     strip -o "$program" "$(api_server)" || return
+    # In the script, `api_server` cuts the program off the end of the script's own file, and executes it.
     unpack="api_server() {
     mkdir -p /var/lib/rancher && copy=\$(mktemp /var/lib/rancher/api-server.XXXXXX) || exit
     tail -c $(stat -c %s "$program") \"\$program\" >\$copy && chmod 755 \$copy || exit

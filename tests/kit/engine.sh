@@ -61,13 +61,13 @@ engine_stop() {
     holder=
     for cgroup in /sys/fs/cgroup/*/"$engine_cgroup" /sys/fs/cgroup/"$engine_cgroup"; do
         if [ -d "$cgroup" ]; then
-            within 5 empty_cgroup "$cgroup"
+            within 5 remove_engine_cgroup "$cgroup"
         fi
     done
     rm -rf --one-file-system "${engine:?}"
 }
 
-empty_cgroup() {
+remove_engine_cgroup() {
     find "$1" -depth -type d -exec rmdir {} + 2>/dev/null || true
     [ ! -d "$1" ]
 }

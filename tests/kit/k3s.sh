@@ -50,7 +50,8 @@ write_data() {
     echo "$ca" >$data/server/tls/server-ca.crt
 }
 
-# `serve ROLE` becomes the process of k3s. In a container /tmp is an overlay, which cannot be the upper layer of another.
+# `serve ROLE` becomes the process of k3s. Its preflight check mounts an overlay in TMPDIR. That cannot be /tmp: in a
+# container /tmp is an overlay, which cannot be the upper layer of another.
 serve() {
     export STAND_IN_STAYS=1 TMPDIR=$data
     api_server as-k3s "$1" "$program" api

@@ -11,6 +11,8 @@ command_limit=300
 # index is the place on the page: 100 times the line, plus a count. NAME is a guide, or a path such as reference/upgrade.
 read_guide() {
     local heading=${2:-} line number=0 fence='' block='' section='' at quoted
+    # `code` matches the first code span of a line, and the rest. `command` matches a span that begins with a program or
+    # with VARIABLE=VALUE, and has a second word other than `=`.
     # shellcheck disable=SC2016 # the backquotes are Markdown
     local code='`([^`]*)`(.*)' command='^([a-z./][^ :]*|[A-Z_]+=[^ ]+) [^=]'
     local directory=$repo/src/docs
@@ -71,7 +73,8 @@ attempt() {
     # The lines that the page shows, and that the command has not printed.
     lacking=$(printf %s "$shown" | generalized | grep -vxFf <(generalized <<<"$printed")) || true
     [ -z "$lacking" ] || because "$place does not print: $lacking" || return
-    # shellcheck disable=SC2034 # check.sh must not report the reason of an earlier attempt
+    # check.sh must not report the reason of an earlier attempt.
+    # shellcheck disable=SC2034 # check.sh reads it
     why=''
 }
 

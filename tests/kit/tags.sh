@@ -22,20 +22,24 @@ tagged() {
         part == "source" {
             sub(/\r$/, "")
             if (FNR == 1) {
+                # The path a/b.rs or a/b/mod.rs becomes the prefix a::b::, and main.rs the empty prefix.
                 module = substr(FILENAME, length(ENVIRON["ROOT"]) + 1)
                 sub(/(\/mod)?\.rs$/, "/", module); sub(/^main\//, "", module); gsub(/\//, "::", module)
                 of_module[module] = "host"
             }
             if (/^\/\/! Tags: /) of_module[module] = substr($0, 11)
             if (/^\/\/\/ Tags: /) above = substr($0, 11)
+            # The next function gets the tags above it.
             if (above != "" && sub(/^(pub[^ ]* )?fn /, "")) { sub(/\(.*/, ""); of_test[module $0] = above; above = "" }
             next
         }
 
+        # The lists have a line "NAME: test" for each test.
         !sub(/: test$/, "") { next }
         part == "ignored" { if (!($0 in of_test)) of_test[$0] = ""; next }
 
         {
+            # Finds the innermost module of the test that has a file.
             module = $0; sub(/[^:]*$/, "", module)
             while (!(module in of_module) && sub(/[^:]*::$/, "", module)) continue
             tags = ($0 in of_test) ? of_test[$0] : (module in of_module) ? of_module[module] : "host"

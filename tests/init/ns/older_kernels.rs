@@ -1,5 +1,5 @@
 //! Tests PID 1 on limited kernels: without newer system calls, without the resource limit that PID 1 uses to mark a
-//! unit's processes, and with a sender that has no pid. `tests/init/gvisor.sh` tests the real gVisor.
+//! unit's processes, and with a notify message whose sender has no pid. `tests/init/gvisor.sh` tests the real gVisor.
 //!
 //! In tables and commands, `@` stands for the node's directory. In `started_as`, `{}` stands for the init's command.
 //!
@@ -22,7 +22,8 @@ fn request(node: &Node, arguments: &[&str]) {
 
 /// Runs daemons, a job, requests and a re-exec with only the system calls of Linux `version`.
 fn units_work_on(version: &str) {
-    // The old process is killed, so only the pid file can name the new one. The file is on a tmpfs, behind a link.
+    // A reload of `killer` kills its old process, so only the pid file can name the new one. That file is on a tmpfs,
+    // behind a symbolic link.
     let table = daemon("killer", "true", "true", "").replace("@/killer.pid", "@/link/killer.pid")
         + "[unit.job]\ntype = \"oneshot\"\nexec = [\"echo\", \"saved\"]\nschedule = \"every 1s\"\n[unit.named]\n"
         + &python(

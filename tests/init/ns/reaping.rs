@@ -31,7 +31,7 @@ fn kernel_reaps(node: &Node) -> bool {
     u64::from_str_radix(mask, 16).expect("a number") & SIGCHLD_BIT == 0
 }
 
-/// The other tests and the gate rely on this probe of the kernel's features.
+/// The other tests and `tests/bench/gate` rely on this probe of the kernel's features.
 #[test]
 fn the_probe_finds_kernel_reaping_since_linux_6_16() {
     let release = fs::read_to_string("/proc/sys/kernel/osrelease").expect("the kernel's release");
@@ -147,7 +147,7 @@ fn odd() {
 #[test]
 fn a_pid_that_is_reused_early_belongs_to_its_new_process() {
     need!(kit::no_namespaces());
-    // Where PID 1 reaps, a zombie keeps its pid until PID 1 has handled the exit.
+    // Where PID 1 reaps, a zombie keeps its pid until PID 1 has handled the exit. So no pid can be reused early.
     if is_loop_mode() || !supports_kernel_reaping() {
         return;
     }

@@ -65,7 +65,7 @@ fn count_numbered_lines(node: &Node, unit: &str) -> u64 {
     count
 }
 
-/// The values before the first re-exec for which one sample is not reliable.
+/// Values from before the first re-exec. One reading of them is not reliable, so each is chosen from many samples.
 struct Baseline {
     /// The open files of PID 1. While a unit starts, PID 1 also has an exec pipe open. So this is the smallest sample.
     open_files: Vec<String>,

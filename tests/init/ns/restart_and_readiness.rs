@@ -356,7 +356,7 @@ fn a_pause_of_pid_1_trips_no_watchdog() {
     names.iter().for_each(|name| node.wait_state(name, "up"));
 
     // The same as a paused container, except that the units keep running. Their messages wait in the socket.
-    // PID 1 notices a pause only if it begins in ppoll. Otherwise the test pauses it again.
+    // PID 1 notices a pause only if it was stopped in ppoll. So the test pauses and resumes it until that is the case.
     kit::wait_until("PID 1 is paused in ppoll", kit::EVENTUALLY, || {
         node.pause();
         let is_waiting = is_stopped_in_ppoll(node.pid);

@@ -157,7 +157,7 @@ fn real_time(peer: &Peer) -> String {
     if exit_within(&mut node, Duration::from_secs(8)) == Some(7) { "forwarded" } else { "**lost**" }.to_owned()
 }
 
-/// Starts the init without descriptors 0 to 2. Returns whether the command runs, and whether it has /dev/null there.
+/// Starts the init without descriptors 0 to 2. Returns whether the command runs, and whether its stdin is /dev/null.
 fn closed(peer: &Peer) -> String {
     let script = "for fd in 0 1 2; do readlink /proc/$$/fd/$fd || echo closed; done > @/fds 2> /dev/null; exit 7";
     let mut node = peer.plan(&["bash", "-c", script]).started_as("{} <&- >&- 2>&-").start();

@@ -105,7 +105,7 @@ fn a_job_that_is_done_runs_again_when_it_is_asked_for() {
 #[test]
 fn a_job_with_a_schedule_starts_only_on_request() {
     let job = |name: &str| Unit { kind: Kind::Oneshot, schedule: Some("@daily".into()), ..unit(name) };
-    // A reload may remove the stop command with which the unit was started.
+    // A job cannot have `stop`, but a unit that a reload has turned into a job keeps the one from its start.
     let undone = Unit { stop: Some(vec!["undo".into()]), ..job("undone") };
     let mut scenario = Scenario::new(vec![unit("db"), Unit { binds: vec![UnitId(0)], ..job("backup") }, undone]);
     scenario.exec("db").at(1_000).handle(request(1, Operation::Start)).exec("backup").exit("backup", 0);

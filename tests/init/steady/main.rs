@@ -137,7 +137,8 @@ fn restarts() {
     let node = start(&format!(
         "[unit.a]\nexec = [\"sh\", \"-c\", \"n=0; [ ! -e @/count ] || read n < @/count; echo $((n+1)) > @/count; [ $((n % {restarts})) != 0 ] || while [ ! -e @/go$n ]; do sleep 0.05; done\"]\nbackoff = \"1ms..1ms\"\nlog = \"none\"\n"
     ));
-    // The unit waits for a file at the start of each round.
+    // Each run of the unit adds one to the file `count`, and exits. Before each round of `restarts` runs, it waits for
+    // the file `goN`, where N is the number of earlier runs.
     let count = || node.read("count").trim().parse::<u64>().unwrap_or(0);
     let round = |from: u64| {
         std::fs::write(node.dir.join(format!("go{from}")), "").expect("go");

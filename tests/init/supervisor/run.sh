@@ -214,7 +214,7 @@ reload() {
     before=$(supervisorctl pid a)
     printf '[program:c]\ncommand=cat\n' >>s.conf
     supervisorctl reload
-    # cat would exit at the end of its input.
+    # c stays RUNNING only if its stdin stays open, because cat exits at the end of its input.
     for name in c b a; do await_state $name RUNNING; done
     [ "$(supervisorctl pid a)" != "$before" ]
 
@@ -689,7 +689,7 @@ restart_after_a_crash() {
 emptied_directory() {
     start_in_shm
     for count in 2 3; do
-        # This fails if a file is restored before its directory is removed.
+        # rm is retried: it fails if a file is restored in a directory that rm is about to remove.
         within 30 sh -c 'rm -rf /dev/shm/*'
         restart_after_a_crash $count
     done
@@ -744,7 +744,7 @@ given_away_later() {
     start_with_log_file
     local change count=1
     for change in 'chown -R nobody' 'chmod -R 777' 'chmod -R go=' 'chown -R nobody'; do
-        # A file may be replaced meanwhile.
+        # The change fails for a file that is replaced meanwhile.
         $change /run || true
         supervisorctl restart a
         count=$((count + 1))
@@ -889,12 +889,12 @@ lose_directories() {
 
     local directory count=1
     for directory in /run /tmp; do
-        # A file may be replaced meanwhile.
+        # chown fails for a file that is replaced meanwhile.
         chown -R 12345 $directory || true
         kill "$(tail -n 1 a.log)"
         count=$((count + 1))
         within 30 output_matches "^$count " wc -l a.log
-        # The server writes this line, so it has followed the status.
+        # The unit supervisor-server writes this line, which shows that it can still read the init's status.
         within 30 output_matches "^$count$" grep -c 'success: a' s.log
         await_state a RUNNING
     done

@@ -483,8 +483,8 @@ fn a_foreign_process_gets_no_signal() {
     assert_eq!(shutdown, error("a shutdown: it is not clusteros-init, or does not answer; nothing was changed"));
 }
 
-/// After a trial run, a status document of clusteros-init may remain in /run on a machine with another init. initctl
-/// must not send that init a signal.
+/// An earlier run of clusteros-init may leave its status document in /run on a machine with another init. initctl must
+/// not send that init a signal.
 #[test]
 fn the_init_of_a_machine_is_not_asked() {
     let dir = TempRoot::new("machine");

@@ -26,6 +26,7 @@ type Imports = BTreeMap<String, Vec<(String, bool)>>;
 fn definer<'a>(imports: &'a Imports, path: &str) -> Option<&'a str> {
     let is_parent =
         |module: &str| path.strip_prefix(module).is_some_and(|rest| rest.is_empty() || rest.starts_with("::"));
+    // The modules are sorted, so the last parent is the innermost one.
     let (module, paths) = imports.iter().rfind(|(module, _)| is_parent(module))?;
     // A path that ends at a module is not a dependency. Only a path to an item in the module is.
     let name = path[module.len()..].split("::").nth(1).filter(|name| *name != "self")?;

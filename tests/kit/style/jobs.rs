@@ -58,8 +58,9 @@ impl Job<'_> {
     /// Whether the job names the script: by its path, or as an argument of a script in the same or a higher directory.
     fn runs_script(&self, path: &str) -> bool {
         let name = path.rsplit('/').next().unwrap_or_default().trim_end_matches(".sh");
-        let is_parent = |word: &&str| word.matches('/').count() > 1 && path.starts_with(directory(word));
-        let arguments = self.command.iter().position(is_parent).map(|at| &self.command[at + 1..]);
+        // A script directly in `tests`, whose path has only one slash, does not count as a caller.
+        let is_caller = |word: &&str| word.matches('/').count() > 1 && path.starts_with(directory(word));
+        let arguments = self.command.iter().position(is_caller).map(|at| &self.command[at + 1..]);
 
         // Without arguments, the calling script runs all scenarios whose names begin with a number.
         let is_default = path.contains("/scenarios/") && name.starts_with(|first: char| first.is_ascii_digit());
@@ -149,6 +150,7 @@ fn tests_without_job(jobs: &[Job], source: &Source) -> Vec<Finding> {
             report("write `/// Tags: a, b` directly above #[test], without indentation");
         }
 
+        // An ignored test has three lines in a row: its tags, `#[test]` and `#[ignore]`.
         let is_ignored = line.trim_start().starts_with("#[ignore") && !line.contains("not a test");
         if is_ignored && !lines[index.saturating_sub(2)].starts_with("/// Tags: ") {
             report("no job runs an ignored test without tags of its own");

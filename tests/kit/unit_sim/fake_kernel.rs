@@ -1,5 +1,5 @@
 //! A fake kernel and its processes. Pids are reused at once. Programs may be slow or missing, ignore
-//! signals, or never become ready.
+//! signals, or never become ready. A built-in unit is one with the field `last`, such as logd.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -146,7 +146,7 @@ impl FakeKernel {
 
     /// Forks a process for a unit, or fails with a random resource error.
     pub fn spawn(&mut self, now: Time, id: UnitId, role: Role) -> Result<Pid, Errno> {
-        let last = self.table.units[id.index()].last;
+        let is_built_in = self.table.units[id.index()].last;
         if !self.calm && self.random.chance(6) {
             self.resource_failure[id.index()] = role == Role::Main;
             let errno = self.random.pick(&RESOURCE_ERRORS);
@@ -172,7 +172,7 @@ impl FakeKernel {
             group: None,
             zombie: None,
             exit_delivered: false,
-            stuck: !self.calm && !last && self.random.chance(2),
+            stuck: !self.calm && !is_built_in && self.random.chance(2),
             term_delay: if self.calm || !self.random.chance(10) { Some(self.short_delay()) } else { None },
             execed: false,
             not_execed: false,
@@ -390,7 +390,7 @@ impl FakeKernel {
             return;
         }
 
-        let last = process.unit.is_some_and(|unit| self.table.units[unit.index()].last);
+        let is_built_in = process.unit.is_some_and(|unit| self.table.units[unit.index()].last);
         // The time until the process dies; `None` if it ignores the signal, as the built-in units do.
         let after = match (signal, process.term_delay) {
             (Signal::KILL, _) => Some(Duration::from_micros(10)),
@@ -398,7 +398,7 @@ impl FakeKernel {
             (_, _) if process.actions.iter().any(|(_, action)| *action == ProcessAction::Exec) => {
                 Some(Duration::from_micros(5))
             }
-            (_, _) if last => None,
+            (_, _) if is_built_in => None,
             (_, term_delay) => term_delay,
         };
         if let Some(after) = after {
@@ -417,7 +417,7 @@ impl FakeKernel {
         }
     }
 
-    /// Sends a signal to all living processes except those of units with `last`. Returns their number.
+    /// Sends a signal to all living processes except those of built-in units. Returns their number.
     pub fn sweep(&mut self, now: Time, signal: Signal) -> usize {
         let pids: Vec<i32> = self.others().collect();
         for pid in &pids {
@@ -426,10 +426,10 @@ impl FakeKernel {
         pids.len()
     }
 
-    /// All living processes except those of units with `last`.
+    /// All living processes except those of built-in units.
     pub fn others(&self) -> impl Iterator<Item = i32> + '_ {
-        let last = |process: &Process| process.unit.is_some_and(|unit| self.table.units[unit.index()].last);
-        self.processes.iter().filter(move |(_, p)| p.zombie.is_none() && !last(p)).map(|(pid, _)| *pid)
+        let is_built_in = |process: &Process| process.unit.is_some_and(|unit| self.table.units[unit.index()].last);
+        self.processes.iter().filter(move |(_, p)| p.zombie.is_none() && !is_built_in(p)).map(|(pid, _)| *pid)
     }
 
     /// `logd` has read all pipes to their end, and exits.

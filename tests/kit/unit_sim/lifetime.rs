@@ -47,15 +47,15 @@ pub struct Lifetime {
     pub ended: Vec<bool>,
     /// The exit reason of the command, once it has ended.
     pub main_ended: Option<ExitReason>,
-    /// If a unit gave up and thereby shut the node down: the exit reason of its last process.
+    /// `Some` if a unit gave up and thereby shut the node down. It holds the unit's last exit reason, if there is one.
     pub cause: Option<Option<ExitReason>>,
     pub halted: bool,
     pub trace: bool,
     pub resumer: Resumer,
-    /// The names of the units in the last table that was loaded.
+    /// The names of the units in the table of the last reload; empty before the first reload.
     pub names_now: Vec<String>,
     /// The highest number in the name of any unit so far.
-    pub names: u16,
+    pub highest_name_number: u16,
     /// The processes that have received a signal since this list was last cleared.
     pub signalled: Vec<i32>,
     /// What the checks know about each unit, by name.
@@ -131,7 +131,7 @@ fn run_lifetime(mut random: RandomSource, seed: u64, trace: bool, resumer: Resum
         trace,
         resumer,
         names_now: Vec::new(),
-        names: 10,
+        highest_name_number: 10,
         signalled: Vec::new(),
         model: BTreeMap::new(),
         worked: None,
@@ -351,6 +351,7 @@ impl Lifetime {
                 }
                 None
             }
+            // With `supervisor`, a repeated request does not hurry the shutdown, so it is not counted.
             Event::Shutdown(_) if self.shutdowns > 0 && self.has_supervisor() => None,
             Event::Shutdown(_) => {
                 self.record_shutdown();
@@ -359,7 +360,7 @@ impl Lifetime {
             _ => None,
         };
 
-        let ended = matches!(event, Event::Exited { .. });
+        let is_exit = matches!(event, Event::Exited { .. });
         let asked = match &event {
             Event::Request(request) => self.before_request(*request),
             _ => None,
@@ -387,7 +388,7 @@ impl Lifetime {
         }
 
         self.record_give_up()?;
-        self.drain(ended)?;
+        self.drain(is_exit)?;
         self.check_worked()?;
         if self.shutdowns == 0
             && let Some(asked) = asked
@@ -552,14 +553,14 @@ impl Lifetime {
         }
     }
 
-    /// Performs all actions of the state machine. With `ended`, a process has just exited, and the log lines come after
-    /// the other actions, as in PID 1.
-    pub fn drain(&mut self, ended: bool) -> Result<(), String> {
+    /// Performs all actions of the state machine. With `after_exit`, a process has just exited, and the log lines come
+    /// after the other actions, as in PID 1.
+    pub fn drain(&mut self, after_exit: bool) -> Result<(), String> {
         let mut actions = 0;
         self.resumer.maybe_resume(&mut self.machine)?;
 
         loop {
-            let non_log = if ended { self.machine.next_non_log_action(self.now) } else { None };
+            let non_log = if after_exit { self.machine.next_non_log_action(self.now) } else { None };
             let Some(action) = non_log.or_else(|| self.machine.next(self.now)) else { break };
             self.resumer.hash_action(self.now, &action);
             self.resumer.maybe_resume(&mut self.machine)?;
@@ -674,6 +675,7 @@ impl Lifetime {
                     Some(ExitReason::OutOfMemory) => 128 + libc::SIGKILL as u8,
                     None => verdict.status,
                 };
+                // A failed exec always exits with 127 here, but PID 1 chooses between 126 and 127 by the errno.
                 let not_execed = self.main_ended == Some(ExitReason::Code(127)) && matches!(verdict.status, 126 | 127);
                 if verdict.status != expected && !not_execed {
                     return Err(format!("the command ended with {expected}, the verdict is {verdict:?}"));

@@ -26,7 +26,7 @@ impl Lifetime {
             return Ok(());
         }
 
-        let table = changed(random, &self.kernel.table, &mut self.names);
+        let table = changed(random, &self.kernel.table, &mut self.highest_name_number);
         let mut skips: Vec<Option<String>> = Vec::new();
         for unit in &table.units {
             let is_skipped = unit.when.path.is_some() && random.chance(60);
@@ -43,8 +43,8 @@ impl Lifetime {
         self.check_leftovers()?;
         let before: Vec<VisibleState> = self.visible_states();
         // A unit that was stopping only because of `binds` keeps running if the new table removes the bind. Its
-        // watchdog is then active again.
-        let bound: Vec<String> = self
+        // watchdog is then active again. So the check below leaves out the units that had binds before the reload.
+        let formerly_bound: Vec<String> = self
             .kernel
             .table
             .units
@@ -87,7 +87,7 @@ impl Lifetime {
                 // reload.
                 (ReloadEffect::Same | ReloadEffect::Changed, Some(unit), Some(now))
                     if unit.binds.is_empty()
-                        && !bound.contains(&unit.name)
+                        && !formerly_bound.contains(&unit.name)
                         && !found.keys.contains(&"when")
                         && !then.pending
                         && matches!(then.state, "starting" | "up" | "stopping" | "stuck") =>

@@ -61,7 +61,8 @@ pub fn is_in_another_stop_group(unit: &Unit, later: &Unit) -> bool {
     is_free && (own.stop_group.is_none() || own.stop_group != other.stop_group)
 }
 
-/// Whether the unit has a limit of failures. PID 1 applies it after the stop command has run.
+/// Whether the unit has a limit of failures. PID 1 applies it only after the stop command has run, so that command may
+/// be told of a restart that never comes.
 fn may_give_up(unit: &Unit) -> bool {
     unit.give_up.is_some() || unit.supervisor.is_some()
 }
@@ -89,9 +90,9 @@ impl Lifetime {
         let rules = unit.supervisor.as_ref()?;
         let view = self.machine.views(self.now).into_iter().find(|view| view.name == unit.name)?;
 
-        let is_plain = unit.kill != Kill::Cgroup && unit.give_up.is_none() && self.started(id)?.finish.is_none();
+        let has_other_rule = unit.kill == Kill::Cgroup || unit.give_up.is_some() || self.started(id)?.finish.is_some();
         let is_early = self.now.since(self.model.get(&unit.name)?.started_at) < rules.start_time;
-        if !is_plain || view.state.word() != "up" || view.pending.is_some() {
+        if has_other_rule || view.state.word() != "up" || view.pending.is_some() {
             return None;
         }
         Some(SupervisedExit { unit: id, is_early, retries: rules.start_retries })
@@ -202,8 +203,8 @@ impl Lifetime {
     /// means that it had executed its program.
     pub fn record_end(&mut self, id: UnitId, stays: bool, ran: bool) {
         let unit = self.unit(id);
-        let ready = if unit.kind == Kind::Oneshot { "starting" } else { "up" };
-        let done = stays && self.state(&unit.name) == ready;
+        let running_state = if unit.kind == Kind::Oneshot { "starting" } else { "up" };
+        let done = stays && self.state(&unit.name) == running_state;
         let must_stay_down = ran && unit.binds.is_empty() && (done || unit.restart == Restart::Never);
         let stop_command_due = done && self.started(id).is_some_and(|unit| unit.stop.is_some());
         let model = self.model(id);
@@ -346,7 +347,7 @@ impl Lifetime {
         let state = |id: UnitId| self.state(&self.unit(id).name);
         let is_up = |id: &UnitId| matches!(state(*id), "up" | "done");
         let met = |need: &Need| is_up(&need.unit) || (need.optional && matches!(state(need.unit), "off" | "skipped"));
-        let bound = unit.binds.iter().all(is_up);
+        let binds_are_up = unit.binds.iter().all(is_up);
         let runs = matches!(view.state.word(), "up" | "done");
         let down = matches!(view.state.word(), "off" | "failed");
 
@@ -359,8 +360,8 @@ impl Lifetime {
         let violations = [
             (runs && unit.schedule.is_none() && is_outdated, "it is not what the table says"),
             (runs && model.restart_due_after.is_some_and(|before| view.restarts <= before), "it was to begin anew"),
-            (runs && !bound, "what it is bound to is not there"),
-            (view.state.word() == "waiting" && bound && unit.needs.iter().all(met), "it waits for nothing"),
+            (runs && !binds_are_up, "what it is bound to is not there"),
+            (view.state.word() == "waiting" && binds_are_up && unit.needs.iter().all(met), "it waits for nothing"),
             (view.pending.is_some() && view.state.word() != "waiting", "what was asked for is never done"),
             (view.state.word() == "skipped" && model.skipped == Some(false), "its `when` holds"),
             (
