@@ -76,7 +76,7 @@ bed_lay() {
     [ "${BED_ADDONS:-0}" = 0 ] || bed_copy_parts "$1/addons" addons || return
     [ "${BED_SERVERS:-1}" = 1 ] || touch "$1/several-servers"
     install --strip "$(api_server)" "$1/api-server" || return
-    # The directory stays, because the supervisor of a running server works in it.
+    # Only the files are replaced, not their directory, because the supervisor of a running server works in it.
     cp -RT --remove-destination "$bed_sources/node" "$1/node"
 }
 

@@ -51,7 +51,7 @@ powered() {
     local k
     for k in 1 2; do
         if [ -e "$LAB_STATE/node$k/exit" ]; then
-            # Only COMMAND decides: the caller repeats this until it succeeds.
+            # A failed start is ignored, because the caller repeats `powered` until COMMAND succeeds.
             { bed_kill "$k" && lab start "$k"; } || true
         fi
     done

@@ -39,7 +39,7 @@ furnish_home() {
 }
 
 # Prints the settings of all nodes. The procedures need no add-on.
-# On a busy host, a k3s with the usual leases would exit for one that it has not renewed in time.
+# The leases of the leader elections are longer than usual, because k3s exits if a busy host delays the renewal of one.
 shared_settings() {
     local leases='[leader-elect-lease-duration=60s, leader-elect-renew-deadline=50s]'
     cat <<END

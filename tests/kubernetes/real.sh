@@ -224,7 +224,7 @@ start_new_pods() {
     kube delete pods -l app=new
 }
 
-# A new image would bring the list, and restart the unit that reads it.
+# Does what a new image would do: replaces the list of releases, and restarts the unit that reads it.
 patch_release() {
     local k
     for k in 1 2 3; do

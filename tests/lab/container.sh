@@ -20,7 +20,7 @@ five_nodes() {
         [ "$(grep -c '^node. .* kernel ' "$checks/said")" = 5 ]
 }
 
-# The product refuses to start k3s without the controller memory.
+# node-agent refuses to start k3s unless the cgroup controller `memory` is available.
 k3s_on_overlayfs() {
     local -x LAB_STATE=/srv/lab
     local status=0

@@ -285,7 +285,8 @@ down_keeps_and_purge_does_not() {
     [ ! -e "$LAB_STATE/cluster.key" ] || because "the key is left"
 }
 
-# An owner's own cluster from compose.yaml has these names.
+# The lab must not touch volumes and containers that it has not made, although they have its names. An owner's own
+# cluster from compose.yaml has such names.
 foreign_ones_stay() {
     local said
     docker volume create --label com.docker.compose.project=cluster-os cluster-os_node2-var || return
@@ -435,7 +436,8 @@ replaced_container() {
     take 'name node2' || return
     second=$typed || return
 
-    # The check `images` has run the first line. Both nodes need the key of the second.
+    # The line `images/build` is left out, since the check `images` has run it. Both blocks run in one shell, because
+    # the first one sets the cluster key. The key is saved for the new container.
     typed="${first#images/build$'\n'}${second}echo \$CLUSTER_AUTH_KEY >$scratch/key"
     attempt env || return
     within "$generous" is_node2_connected || return

@@ -93,7 +93,7 @@ fetches_and_starts() {
     ! container_status_has roles.k3s
 }
 
-# Without a tmpfs, /run outlasts a restart.
+# The container has no tmpfs on /run, so the files of the earlier start remain there. They must not enable k3s.
 follows_the_file() {
     docker stop node || return
     sed '/^roles/d' "$scratch/node.yaml" >"$scratch/edited" || return

@@ -27,7 +27,7 @@ fail() {
     exit 1
 }
 passes_healthcheck() { podman healthcheck run node; }
-id() { podman exec node node-agent info | grep -E '^(node id|mesh address)'; }
+node_identity() { podman exec node node-agent info | grep -E '^(node id|mesh address)'; }
 
 CLUSTEROS_ENGINE=podman "$repo/images/build" node command || fail "unable to build the images"
 # Podman's default resource limits are higher than some hosts allow.
@@ -46,11 +46,11 @@ podman run --detach --name node "${limits[@]}" --systemd=false --pids-limit=-1 -
     --tmpfs /run:exec --tmpfs /tmp:exec --volume node-var:/var --env NODE_NAME=node --env NODE_BOOTSTRAP=true --env NODE_ADVERTISE=192.0.2.1 \
     --env "CLUSTER_AUTH_KEY=$(head -c 32 /dev/urandom | base64)" cluster-os-node:latest || fail "unable to start a node"
 within "$generous" passes_healthcheck || fail "the node is not healthy"
-before=$(id)
+before=$(node_identity)
 podman stop node || fail "unable to stop it"
 [ "$(podman inspect --format '{{.State.ExitCode}}' node)" = 0 ] ||
     fail "it ended with $(podman inspect --format '{{.State.ExitCode}}' node)"
 podman start node || fail "unable to start it again"
 within "$generous" passes_healthcheck || fail "it does not come back"
-[ "$(id)" = "$before" ] || fail "it was $before, and is $(id)"
+[ "$(node_identity)" = "$before" ] || fail "it was $before, and is $(node_identity)"
 podman rm --force node

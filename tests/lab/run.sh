@@ -463,7 +463,7 @@ TOML
 
 no_tun() {
     odd_node 10 no-tun || return
-    # The kernel's WireGuard would need no TUN device.
+    # wg0 is forced into user space, because the kernel's WireGuard would need no TUN device.
     mkdir -p "$LAB_STATE/node10/etc/units.d"
     printf '[unit.wg0]\nexec = ["node-agent", "wg0", "--userspace"]\n' >"$LAB_STATE/node10/etc/units.d/50-userspace.toml"
     lab start 10 || return

@@ -89,7 +89,7 @@ slow_pods_have_saved() {
 
 pods_that_stayed_run_again() {
     [ "$(uid_of_pod solo) $(uid_of_pod db-0)" = "$1" ] || because "solo or db-0 was deleted" || return
-    # In the next drains it would only take time.
+    # The Deployment mover is deleted, because it would only slow the next drains down.
     kube delete deployment mover --wait=false
 }
 

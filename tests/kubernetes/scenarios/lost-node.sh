@@ -86,6 +86,7 @@ suspicion_loses_nothing() {
 requests_avoid_it() {
     bed_kill 2 || return
     eventually 30 answers_all web || return
+    # Kubernetes must still take node2 for Ready, which shows that the requests avoid it before Kubernetes has noticed.
     is_ready 2
 }
 

@@ -18,7 +18,7 @@ reaches_both_ports() {
         in_network_of "$1" timeout 2 bash -c ": </dev/tcp/$lan.1$2/7946"
 }
 
-# kube-proxy's rules apply only to new connections.
+# Flushes conntrack before it tests the mesh, because kube-proxy's rules apply only to new connections.
 mesh_connects_anew() {
     local k
     for k in 1 2 3; do

@@ -103,9 +103,9 @@ write_rows &
 writer=$!
 
 number=0
-for step in 'slow reboot' 'quick reboot' 'slow upgrade 2' 'quick reboot' 'quick reboot' 'quick upgrade 3' 'quick reboot' \
-    'quick reboot' 'quick upgrade 4' 'quick reboot'; do
-    read -r pace action version <<<"$step"
+for planned_round in 'slow reboot' 'quick reboot' 'slow upgrade 2' 'quick reboot' 'quick reboot' 'quick upgrade 3' \
+    'quick reboot' 'quick reboot' 'quick upgrade 4' 'quick reboot'; do
+    read -r pace action version <<<"$planned_round"
     number=$((number + 1))
     step "postgresql-$number-$pace-$action" round "$number" "$pace" "${action}_node2" "$version"
 done

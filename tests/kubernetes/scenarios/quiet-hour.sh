@@ -51,7 +51,8 @@ work_until() {
     done
 }
 
-# The eight pods start one after the other, in more than an eighth of the hour.
+# The eight pods start one after the other, and each first sleeps for a sixtieth of the hour. So the StatefulSet lacks
+# pods for eight minutes of a full hour.
 a_slow_rollout() {
     local wait="initContainers: [{name: wait, image: 'bed.invalid/busybox:1', command: [sleep, '$((quiet_seconds / 60))']}]"
     workload StatefulSet slow 'sleep 86400' "$wait" | apply || return

@@ -40,7 +40,7 @@ pod_has_a_file() {
     ! agent_prints 1 status 'no backup has'
 }
 
-# No controller of the bed removes this finalizer, as that of a real k3s sometimes does not.
+# A real k3s sometimes fails to remove this finalizer from a Node. The bed has no controller that removes it.
 one_disk() {
     kube patch node node1 -p 'metadata: {finalizers: [wrangler.cattle.io/node]}' || return
     kube --namespace=kube-system create secret generic node1.node-password.k3s || return

@@ -52,7 +52,7 @@ one_disk() {
     sql_in_pod 'insert into rows select generate_series(1, 234)'
 }
 
-# The server is first restored without the option, and must not guess it.
+# The server is first restored without --new-cluster, and must not start a new cluster by itself.
 all_disks() {
     bed_kill 1 || return
     bed_kill 3 || return

@@ -100,7 +100,7 @@ image_without_pods_is_rolled_back() {
     last_boots_are 2 '3 4 4 4 3' || because "it has booted: $(on 2 cat /esp/boots)" || return
     [ "$(on 2 initctl logs upgrade | grep -c 'of 4 has failed: no new pod')" = 3 ] ||
         because "the log lacks a failure" || return
-    # The short trial must not be the cause.
+    # This event shows that the probe has failed because of the CNI plugin, not because the trial was short.
     grep clusteros-probe <<<"$(kube get events -n kube-system --field-selector reason=FailedCreatePodSandBox)"
 }
 
