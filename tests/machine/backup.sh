@@ -222,7 +222,8 @@ restores() {
     local time
     stop_writers || return
     inside sh -c "rm $volume/db*" || return
-    # The copy after the overflow is live, and its warning names the complete one before.
+    # The last backup has overflowed, so it was made without a snapshot. Its restore prints a warning with the time of
+    # the complete backup before it.
     time=$(inside node-agent restore --volume default/db | sed -n 's/.*--at \([^ ]*\) takes.*/\1/p')
     has "$(inside node-agent restore --volume default/db --at "$time")" 'from the complete backup' || return
     [ "$(inside md5sum $volume/db | cut -c -32)" = "$(host_restic dump latest --path $volume --tag complete $volume/db | md5sum | cut -c -32)" ]
@@ -266,7 +267,8 @@ restores_the_machine() {
     inside applianced config read manifests/app.yaml || return
     is_mapped || return
 
-    # The snapshot of this backup would take the number of a mapping that the next check releases.
+    # Waits for the first backup after the restore. Its snapshot could otherwise become dm-1, once the next check has
+    # released that mapping.
     within 900 backup_state .checked || return
     has_no_snapshot
 }

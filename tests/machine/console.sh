@@ -196,7 +196,7 @@ time_of_the_host() {
     ask_guest_agent set-time '.return == {}' || return
     ask_guest_agent get-time ".return / 1e9 - now - $ahead | fabs < 600"
 }
-# The server is past 2030 on any host.
+# The time server is this many seconds ahead of the host: four years, so that its date is past 2030.
 years=$((4 * 365 * 86400))
 time_of_a_server() {
     set_server_ahead "$years"

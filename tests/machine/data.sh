@@ -68,7 +68,7 @@ TOML
 
 before_k3s() {
     local saw
-    # The waits of 300 s end before k3s would start anyway, without a disk that hangs.
+    # The waits of 300 s end before the timeout after which k3s starts even if a disk hangs.
     within 300 inside test -e /run/k3s-saw || because "k3s does not start: $(inside initctl status)" || return
     saw=$(inside cat /run/k3s-saw)
     [[ $saw == *' /mnt/new ext4 '*'name: registries.yaml' ]] || because "k3s has started with: $saw"

@@ -52,7 +52,7 @@ files() (
         cd "$run/files-$1" || exit
     mcopy -s -i "$run/$1@@1M" '::*' esp &&
         mcopy -s -i "$run/$1@@513M" '::*' config || exit
-    # Each release of zstd compresses differently.
+    # The initramfs is compared unpacked, because each release of zstd compresses differently.
     unpack_initramfs esp/EFI/clusteros/*.initrd root &&
         rm esp/EFI/clusteros/*.initrd || exit
     # Lists each path with its mode and link target, and then the checksums of the regular files.

@@ -185,7 +185,7 @@ damaged() {
         because "it does not say why: $(inside node-agent status)" || return
     inside test ! -e /var/lib/cluster-os/identity.json || because "it has made a new identity"
 }
-# Debian may have published a package since the first build.
+# The build is offline, because Debian may have published a package since the first build.
 reproducible() { APPLIANCE_OFFLINE=yes build again 0 && cmp "$run/image" "$run/again"; }
 
 check disk first

@@ -127,6 +127,7 @@ read_only() {
         because "k3s starts without its data: $(inside initctl status k3s)"
 }
 # Corrupts the log directory by overwriting its first block. The node must keep its identity and run from memory.
+# `ssv state 2` marks the file system as having errors, so that the next boot checks it.
 damaged() {
     local data
     appliance stop || return

@@ -31,7 +31,7 @@ await_node_status() {
 }
 
 # `runs_k3s_minor K MINOR` waits until machine K runs that k3s. The wait is shorter than the five minutes after which
-# k3s would start anyway, without a unit that hangs.
+# k3s starts even if a unit that it waits for hangs.
 runs_k3s_minor() {
     within 200 on_machine "$1" grep -qsx "$2" /run/k3s-runs ||
         because "node$1 does not run $2: $(on_machine "$1" initctl logs k3s-binary)"

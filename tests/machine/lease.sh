@@ -44,7 +44,8 @@ add_network router &&
     ip -n router link set lan up
 
 # `router NETWORK OPTION...` replaces the DHCP server by one at NETWORK.1 that leases NETWORK.20. The options are passed
-# to dnsmasq, which sends only those DHCP options that the client requests.
+# to dnsmasq, which sends only those DHCP options that the client requests. With $last, the leases range from NETWORK.20
+# to NETWORK.$last.
 server=
 router() {
     local network=$1
@@ -204,7 +205,7 @@ advertisements() {
     soon resolv_conf_is 'nameserver 10.99.2.1;nameserver fd99::53;search six.example' || return
     soon has_route 'proto ra' || return
 
-    # The lifetime is cut short here, because that of dnsmasq is two minutes or more.
+    # The stored advertisements are edited to expire in 3 s, because dnsmasq gives them two minutes or more.
     stop_router
     end_jobs "$daemon"
     daemon=
@@ -221,7 +222,6 @@ rebooted() {
     daemon=
     rm $root/run/cluster-os/network.json || return
     ip -4 address flush dev eth0 || return
-    # `last` is the last host number of the router's range.
     last=250 router 10.99.2
     restart_dhcp ''
     soon has_address 10.99.2.20/24

@@ -155,14 +155,14 @@ signs_settings_at_home() {
     awaits_by_ssh 2 'open ports: 22, 80, 8443' 'node-agent status'
 }
 
-# Runs the reset, and stores its output in $said. It fails only if the machine refuses because a change is on trial.
-is_not_on_trial() { said=$(output_of 2 node-agent reset --yes "$@" </dev/null) || [[ $said != *'is on trial'* ]]; }
+# Runs the reset, and stores its output in $said. This fails only if the machine refuses because a change is on trial.
+attempts_reset() { said=$(output_of 2 node-agent reset --yes "$@" </dev/null) || [[ $said != *'is on trial'* ]]; }
 
 # `resets OPTION...` resets machine 2, and logs in again. The machine refuses while it still tries the last cluster.yaml.
 resets() {
     local boots
     boots=$(grep -ac 'screen is up' "$run/node2/console.log")
-    within "$generous" slowly is_not_on_trial "$@" || because "$said" || return
+    within "$generous" slowly attempts_reset "$@" || because "$said" || return
     within "$generous" has_boot_count 2 $((boots + 1)) || because "it does not reboot: $said" || return
     ssh-keygen -R 10.99.0.2 -f "$home/.ssh/known_hosts" || return
     awaits_by_ssh 2 Linux uname
@@ -180,6 +180,7 @@ starts_afresh() {
 
 # `without_sections_of FILE` prints the YAML of standard input without the sections that FILE has too.
 without_sections_of() {
+    # `has` gets the keys of FILE. Each top-level key of the input then decides for all lines of its section.
     awk -F : 'NR == FNR { has[$1]; next } /^[a-z]/ { is_left_out = $1 in has } !is_left_out' "$1" -
 }
 

@@ -13,7 +13,7 @@ set_up_home() {
     ln -s "$repo/images" "$home/" || return
     ssh-keygen -q -t ed25519 -N '' -C me@laptop -f "$home/.ssh/id_ed25519" || return
 
-    # These programs take the home from the password file.
+    # ssh, scp and ssh-add ignore $HOME, and take the home from /etc/passwd. So wrappers name this home's files.
     printf '%s\n' "IdentityFile $home/.ssh/id_ed25519" "UserKnownHostsFile $home/.ssh/known_hosts" 'BatchMode yes' \
         'StrictHostKeyChecking accept-new' 'LogLevel error' 'ServerAliveInterval 20' >"$home/.ssh/config"
     for program in ssh scp; do
@@ -32,7 +32,8 @@ at_home() { env -C "$home" PATH="$home/bin:$PATH" SSH_AUTH_SOCK="$run/agent" "$@
 # `in_lan COMMAND...` does the same in the network of the machines.
 in_lan() { (as_router env -C "$home" PATH="$home/bin:$PATH" SSH_AUTH_SOCK="$run/agent" "$@"); }
 
-# `take_own PART` is `take`, with node1 and that home in place of those of the page. Rust needs the real HOME.
+# `take_own PART` is `take`, with node1 and that home in place of those of the page. It replaces `~/` in the text,
+# and does not set HOME, because Rust needs the real one.
 take_own() {
     take "$1" || return
     typed=${typed//192.168.1.32/10.99.0.1}

@@ -29,7 +29,7 @@ power_pc() {
     local firmware=() card=virtio-net-pci
     if [ -e "$run/variables$1" ]; then
         firmware=(-drive 'if=pflash,format=raw,readonly=on,file=/usr/share/OVMF/OVMF_CODE_4M.fd' -drive "if=pflash,format=raw,file=$run/variables$1")
-        # OVMF would try to boot from a virtio card for minutes.
+        # The card is not virtio, because OVMF would try to boot from that for minutes.
         card=e1000e
     fi
 
@@ -74,7 +74,7 @@ with open(sys.argv[1], "r+b") as file:
     flash = file.read()
     room = 72 + struct.unpack_from("<I", flash, 88)[0] - START
 
-    # The firmware would reclaim the room of deleted variables.
+    # Only the live variables are kept, because the firmware would reclaim the room of deleted ones.
     store, offset = b"", START
     while (fields := header.unpack_from(flash, offset))[0] == MAGIC:
         end = offset + padded(header.size + fields[3] + fields[4])

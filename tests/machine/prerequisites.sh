@@ -132,6 +132,7 @@ has_installed() {
 # Runs the job's own steps on a host like Rust's image, which has rustup and only its own target.
 the_job_can_publish() {
     local steps
+    # Takes the lines of the job's block `run: |`, without their indentation.
     steps=$(sed -n '/^  publish:/,$ { /- run: |/,/- run: \./ s/^ \{10\}//p }' "$repo/.github/workflows/weekly.yml")
     new_host cargo rustc rustup || return
     in_copy bash -ec "$steps" || return
@@ -180,7 +181,7 @@ settings_are_checked() {
     stops_before_compiling 'no network namespace' APPLIANCE_KEY="$key" "${publish[@]}"
 }
 
-# The upgrade notes and the refusal both say to delete that file.
+# To publish with another key, the owner deletes the channel's r1-upgrade.pub, as the upgrade notes and the refusal say.
 another_key_needs_a_deletion() {
     local channel=$host/channel
     new_complete_host || return

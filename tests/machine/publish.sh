@@ -105,7 +105,7 @@ machines_take() {
 first_release() {
     stable_is v1.36.2+k3s1 || return
     publishes 1 'this is the first release' || return
-    # Debian may publish a fix during this test.
+    # The later builds are offline, because Debian may publish a fix during this test.
     export APPLIANCE_OFFLINE=yes
     # An upgrade file has five lines of manifest, one with their signature, and then the image.
     head -n 5 "$channel/$file" >"$run/manifest" || return

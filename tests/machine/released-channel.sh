@@ -68,7 +68,8 @@ probe() {
     esac
 }
 has_its_firewall() { has "$(probe "$1" 8443 && probe "$1" 8444)" '8443 is open' '8444 is closed'; }
-# Prints what a machine must keep. With the key soak, 0.2.0 wrongly warns of an edit at each login.
+# Prints what a machine must keep. One warning is filtered out: if cluster.yaml has the key `soak`, 0.2.0 wrongly warns
+# of an edit at each login.
 kept_state() {
     by_new_key "$1" "sha256sum /var/lib/cluster-os/identity.json &&
         node-agent status | grep -o '^upgrade *http://10.99.0.254/' && grep -o $barred $ledger" |

@@ -70,7 +70,7 @@ boots() {
 # `rollback_text RUNNING FAILED CAUSE` prints the text that the status has after a rollback from FAILED to RUNNING.
 rollback_text() { echo "$1 again, because $2 did not become good in three tries: $3"; }
 keeps() {
-    # The short trial was for the unhealthy image.
+    # Removes the unit that shortens the trial, which only the unhealthy image has needed.
     appliance stop || return
     mdel -i "$run/disks/node1.img@@513M" ::units.d/upgrade.toml || return
     appliance 1 || return

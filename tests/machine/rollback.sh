@@ -66,7 +66,7 @@ menu() {
     power_off || return
     # SeaBIOS uses the serial port only on a machine without graphics.
     APPLIANCE_QEMU="-machine graphics=off -monitor pipe:$run/monitor" APPLIANCE_CONFIG=$login power_on || return
-    # Esc comes from the keyboard, because EDK II holds a serial one back for two seconds, and GRUB waits for one.
+    # Esc comes from the keyboard, because EDK II delays a serial Esc by two seconds, and GRUB waits only one.
     within "$generous" grub_shows 'Press Esc' &&
         monitor 'sendkey esc' &&
         within "$generous" grub_shows "Selected: ClusterOS $new" &&

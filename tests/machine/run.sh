@@ -137,8 +137,8 @@ kernel_wg0() {
     done
 }
 
-# `knows_other K` succeeds if gossip on machine K sees both machines as alive. The shell runs one command at a time, so
-# after a timeout each further one would wait for its predecessors, and time out too.
+# `knows_other K` succeeds if gossip on machine K sees both machines as alive. The timeout is long, because the shell
+# runs one command at a time: after a timeout, each further one would wait for its predecessors, and time out too.
 knows_other() { guest "$1" 120 'node-agent status --json' | jq -e '.gossip.alive == 2'; }
 gossip() {
     local k
@@ -225,6 +225,7 @@ if [ "$failed" != 0 ]; then
     summary
     exit 1
 fi
+# The run of the cluster must keep the files in its directory that are not its own.
 touch "$run/notes"
 check cluster cluster
 check boot booted

@@ -48,7 +48,7 @@ start() {
     within "$generous" opens a 1
 }
 
-# The firewall makes each machine restart its agent, and look for its peers.
+# The change also sets `firewall`, which makes each machine restart its agent and look for its peers.
 second_key() {
     { login_section a b && echo 'firewall: {allow: [22]}'; } | ssh_with_agent a 1 'cat >/tmp/new.yaml' || return
     has "$(ssh_with_agent a 1 'EDITOR="cp /tmp/new.yaml" node-agent config edit --all --timeout 900' </dev/null)" \

@@ -65,7 +65,7 @@ first_key() {
     set_up_home || return
     read_guide development/building 'Upgrade files' || return
     builds genpkey image 0 || return
-    # Debian may publish a fix during this test.
+    # The later builds are offline, because Debian may publish a fix during this test.
     export APPLIANCE_OFFLINE=yes
     builds APPLIANCE_NEXT_KEY both 1 || return
     builds 'APPLIANCE_KEY=~/new.pem' new 2
@@ -180,7 +180,7 @@ stays_with_the_chosen_image() {
     within "$generous" slowly status_has 'chosen in the boot menu' || because "$(inside node-agent status)" || return
     within "$generous" slowly has_ssh || return
 
-    # The first such command of the section is for a machine that runs the newer image.
+    # `take` skips the section's first `node-agent rollback`, which is for a machine that runs the newer image.
     read_guide go-back 'Return to the previous image' || return
     take 'node-agent rollback' || return
     type_on_machine 'node-agent rollback' || return

@@ -164,7 +164,7 @@ spares_a_second_pc() {
     press_the_button 2 || return
     is_untouched "$run/laptop"
 }
-# The second PC has refused the same value, which must not bind the third.
+# The second PC has refused to install with the same value of `install`. That must not stop the third from trying.
 the_firmware_refuses() {
     local empty=(-drive "if=none,id=disk,format=raw,file=$run/empty" -device 'nvme,serial=empty,drive=disk')
     truncate -s 2G "$run/empty" || return

@@ -63,7 +63,7 @@ makes_the_keys() {
     follow 'openssl rand' in_home_directory || return
     key=$printed || return
 
-    # ssh takes the home from the password file.
+    # The path of the key is given, because ssh-keygen ignores $HOME and takes the home from the password file.
     take ssh-keygen || return
     typed=${typed/-t ed25519/-t ed25519 -q -N \'\' -f .ssh/id_ed25519} || return
     attempt in_home_directory env HOME="$home" || return
@@ -76,7 +76,8 @@ makes_the_keys() {
     nothing_remains
 }
 
-# The owner edits the template, and must get the file that the guide shows.
+# The owner edits the template, and must get the file that the guide shows. The first sed uncomments keys and fills in
+# their values. The second removes comments and empty lines for the comparison with the guide's YAML block.
 edits_the_file() {
     local k
     mtype -i "$run/stick1@@513M" ::node.yaml | sed -E 's/^( *)#(expect|roles|  k3s|install):/\1\2:/

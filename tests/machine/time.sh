@@ -26,7 +26,7 @@ is_ahead() {
         if ((earliest <= shown && shown <= latest)); then return 0; fi
     fi
 
-    # Each command is expensive on an emulated machine.
+    # Pauses before the caller retries, because each command is expensive on an emulated machine.
     sleep 1
     return 1
 }

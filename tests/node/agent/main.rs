@@ -106,14 +106,15 @@ fn a_second_init_changes_nothing() {
 
     let before = [IDENTITY, YAML, SERF, ADDRESS].map(|path| node.text(path));
     let [_, _, serf_before, _] = &before;
-    let written = [IDENTITY, YAML, ADDRESS].map(|path| fs::metadata(node.path(path)).unwrap().modified().unwrap());
+    let modified_times =
+        [IDENTITY, YAML, ADDRESS].map(|path| fs::metadata(node.path(path)).unwrap().modified().unwrap());
 
     let second = node.init(&[("NODE_JOIN", "10.0.0.2,node3:7946")]);
     assert_eq!(second.code, Some(0));
     assert_eq!([IDENTITY, YAML, SERF, ADDRESS].map(|path| node.text(path)), before);
     assert_eq!(
         [IDENTITY, YAML, ADDRESS].map(|path| fs::metadata(node.path(path)).unwrap().modified().unwrap()),
-        written
+        modified_times
     );
     assert!(!second.err.contains("made"), "{}", second.err);
     assert!(serf_before.contains("\"10.0.0.2\",\n    \"node3:7946\""), "{serf_before}");
@@ -314,6 +315,7 @@ fn the_keyring_is_created_once_and_then_overrides_the_configured_key() {
     let tags: serde_json::Value = serde_json::from_str(&node.text(SERF)).unwrap();
     assert_eq!(tags["tags"]["keys"], "45e4cf33d33459ed");
 
+    // The keyring after the configured key has been removed from it.
     node.write(KEYRING, &format!("[\n  \"{new}\"\n]"));
 
     let result = node.init(&[]);

@@ -92,7 +92,7 @@ fn the_page_has_every_variable() {
     assert_same(listed, OTHER_VARIABLES);
 }
 
-/// A default that is decided where the key is used, such as that of `networking.ipv6`, is not in [`Config`].
+/// Skips a default that is decided where the key is used, such as that of `networking.ipv6`: it is not in [`Config`].
 #[test]
 fn the_page_has_the_defaults_of_the_parser() {
     let defaults = serde_json::to_value(Config::default()).expect("JSON");

@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 use std::fmt::Debug;
 
-/// The rows of all tables whose first column is `title`. Each cell has text, except in the column `optional`.
+/// The rows of all tables whose first column is headed `title`. Asserts that each cell has text, except in the column
+/// headed `optional`, and that no two rows have the same first cell.
 pub fn rows<'a>(page: &'a str, title: &str, optional: &str) -> Vec<Vec<&'a str>> {
     let cells = |line: &'a str| line.trim_matches('|').split('|').map(str::trim).collect::<Vec<_>>();
     let mut rows: Vec<Vec<&str>> = Vec::new();

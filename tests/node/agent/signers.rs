@@ -170,8 +170,10 @@ fn lost_or_outdated_versions_bring_back_no_removed_key() {
     let Some(keys) = Keys::new("lost_or_outdated_versions", "ecdsa") else { return };
     let first = keys.after_signing(&History::default(), 'a', "ab").expect("a version");
     let second = keys.after_signing(&first, 'a', "a").expect("a version");
+    // The node.yaml that the machine has stored after the removal of `b`.
     let own = State::booted_from(keys.file("ab").as_bytes(), &second).mirrored().expect("other keys");
 
+    // The stored history is lost, or is older than node.yaml.
     for mut stored in [History::default(), first.clone()] {
         stored.forget_if_outdated(&own);
         kit::assert_lacks(String::from_utf8_lossy(State::booted_from(&own, &stored).effective()), "ecdsa");

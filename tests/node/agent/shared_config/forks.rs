@@ -1,4 +1,6 @@
 //! Tests chains of signed versions that fork from the chain which a machine has. A letter names an SSH key.
+//!
+//! A version ends a fork by listing the fork's versions in `ends`, which supersedes them.
 
 use clusteros_init::upkeep::settings::shared_config::history::{Chain, History, MAX_LINKS, Refusal};
 use clusteros_init::upkeep::settings::shared_config::link::Link;

@@ -172,16 +172,16 @@ fn an_invitation_names_the_newest_version() {
         "var/lib/cluster-os/membership.json",
         &json!(Stored::new(Secret::new(&[7; 32]).expect("a key"))).to_string(),
     );
-    let named = || inherited::version(inviter.run(&["invite"], &[]).out.as_bytes());
+    let named_version = || inherited::version(inviter.run(&["invite"], &[]).out.as_bytes());
 
-    assert_eq!(named(), None);
+    assert_eq!(named_version(), None);
 
     let cluster = shared_config::cluster(&paths).map_err(|it| it.text).expect("a cluster");
     let chain = signed(&Chain::default(), 'A', &file("A", ""), |it| it.cluster.clone_from(&cluster.id));
     assert_eq!(history.accept(chain.clone(), &cluster, &node_yaml("A", "")), Ok(()));
 
     inviter.write("var/lib/cluster-os/cluster-config.json", &json!(history).to_string());
-    assert_eq!(named(), Some(format!("1-{}", chain.links[0].digest())));
+    assert_eq!(named_version(), Some(format!("1-{}", chain.links[0].digest())));
 }
 
 #[test]
@@ -192,9 +192,9 @@ fn inherited_values_still_follow_cluster_yaml_after_a_reset() {
     assert_eq!(at(&stored(&left, OTHER), "/firewall/allow"), json!([22, 443]));
 
     let invitation = inherited::invited(&node_yaml("A", "k3s: {server: {disable: [traefik]}}"), b"", Some("7-ab"));
-    let back = reset::rejoining(&own, &invitation.expect("a file")).expect("a file").into_bytes();
-    assert_eq!(inherited::version(&back).as_deref(), Some("7-ab"));
-    let back = stored(&back, "k3s: {server: {disable: []}}");
-    assert_eq!(at(&back, "/k3s/server/disable"), json!([]));
-    assert_eq!(inherited::version(&back), None);
+    let rejoined = reset::rejoining(&own, &invitation.expect("a file")).expect("a file").into_bytes();
+    assert_eq!(inherited::version(&rejoined).as_deref(), Some("7-ab"));
+    let rejoined = stored(&rejoined, "k3s: {server: {disable: []}}");
+    assert_eq!(at(&rejoined, "/k3s/server/disable"), json!([]));
+    assert_eq!(inherited::version(&rejoined), None);
 }

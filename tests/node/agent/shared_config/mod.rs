@@ -182,6 +182,7 @@ fn node_yaml_overrides_all_but_the_keys() {
 fn the_password_is_the_last_way_in_behind_a_closed_port() {
     // The columns: the only open port, and the lockout that removing the password causes.
     for (port, lockout) in [(80, Some(Lockout::LastPassword)), (22, None)] {
+        // The settings without and with the password.
         let without = format!("firewall: {{allow: [{port}]}}");
         let with = format!("{PASSWORD}\n{without}");
         let by_own = |old: &str, new: &str| Lockout::by_own(&node_yaml("B", new), &State::booted(&node_yaml("A", old)));

@@ -18,7 +18,7 @@ use clusteros_init::upkeep::settings::shared_config::peers::{Peer, Phase, Rank, 
 use clusteros_init::upkeep::settings::shared_config::view::{Obstacle, View};
 
 const FIREWALL: &str = "firewall: {allow: [22, 8080]}";
-const OPTION: &str = "k3s: {agent: {snapshotter: tpyo}}";
+const K3S_OPTION: &str = "k3s: {agent: {snapshotter: tpyo}}";
 
 struct Machine {
     now: Time,
@@ -248,7 +248,7 @@ fn an_edit_gets_a_warning_until_every_machine_has_passed_its_trial() {
     let mut machine = Machine::new();
     assert!(machine.begins_trial_within(60));
     assert!(matches!(machine.view.pending, Some((_, Obstacle::Trial))), "{:?}", machine.view.pending);
-    for again in [file("A", FIREWALL), file("A", &format!("{FIREWALL}\n{OPTION}"))] {
+    for again in [file("A", FIREWALL), file("A", &format!("{FIREWALL}\n{K3S_OPTION}"))] {
         let warning = machine.warning(&again);
         assert!(warning.contains("no result from this machine yet"), "{warning}");
         assert!(warning.contains("a second time"), "{warning}");
@@ -270,7 +270,7 @@ fn an_edit_gets_a_warning_until_every_machine_has_passed_its_trial() {
 fn a_confirmed_firewall_stays_while_an_option_of_k3s_waits() {
     let mut machine = Machine::with_pending("");
     machine.run(10);
-    machine.publish(&file("AB", &format!("{FIREWALL}\n{OPTION}")));
+    machine.publish(&file("AB", &format!("{FIREWALL}\n{K3S_OPTION}")));
 
     let stored = History::parse(&serde_json::to_vec(&machine.history).expect("JSON")).expect("valid versions");
     for state in [&machine.state, &State::booted_from(&node_yaml("A", ""), &stored)] {
@@ -287,12 +287,12 @@ fn a_confirmed_firewall_stays_while_an_option_of_k3s_waits() {
 #[test]
 fn the_trial_of_a_node_yaml_goes_on_after_a_reboot() {
     let former = node_yaml("A", "");
-    let edited = node_yaml("A", OPTION);
+    let edited = node_yaml("A", K3S_OPTION);
     let mut state = State::booted(&edited);
     state.begin_checked_trial(Time::from_secs(86_400), &former, &examination(&[]));
     assert!(state.problems().iter().any(|it| it.text.contains("node.yaml is on trial")));
 
-    let by_hand = node_yaml("AB", OPTION);
+    let by_hand = node_yaml("AB", K3S_OPTION);
     // The columns: node.yaml at the boot, the check that fails, and node.yaml after the trial.
     for (stored, failing, kept) in [
         (&edited, Check::PodTraffic, &former),
@@ -314,14 +314,14 @@ fn the_trial_of_a_node_yaml_goes_on_after_a_reboot() {
 #[test]
 fn a_failed_trial_also_rolls_back_a_second_edit_unless_it_changes_a_login() {
     let former = node_yaml("A", "");
-    let with_key = node_yaml("AB", OPTION);
-    let with_alerts = node_yaml("A", &format!("{OPTION}\nalerts: {{after: 9m}}"));
+    let with_key = node_yaml("AB", K3S_OPTION);
+    let with_alerts = node_yaml("A", &format!("{K3S_OPTION}\nalerts: {{after: 9m}}"));
 
     // The columns: the second edit, and node.yaml after the failed trial.
     for (second, kept) in [(&with_alerts, &former), (&with_key, &with_key)] {
         let mut machine = Machine { history: History::default(), answer: None, ..Machine::new() };
         machine.failing = vec![Check::PodTraffic];
-        machine.state = State::booted(&node_yaml("A", OPTION));
+        machine.state = State::booted(&node_yaml("A", K3S_OPTION));
         machine.state.begin_checked_trial(machine.now, &former, &examination(&[]));
         machine.state.stored(second);
 
