@@ -77,7 +77,11 @@ env --ignore-signal=TTOU,SEGV,INT --block-signal=TTIN,ILL,TERM $init -s -- cat /
 bash -c "$init -s -p SIGUSR1 -- bash ears a & wait" & hears a ready; kill -KILL $!; hears a 10; cat a"#,
             expected: "ready\n10",
         },
-        Case { name: "the version", script: "$init --version | cut -c1-13; echo $?", expected: "tini version \n0" },
+        Case {
+            name: "the version",
+            script: "$init --version >out; echo $?; cut -c1-13 out",
+            expected: "0\ntini version",
+        },
         Case { name: "no argument", script: "$init; echo $?", expected: "1" },
         Case {
             name: "a wrong option",

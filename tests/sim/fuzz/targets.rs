@@ -210,7 +210,6 @@ pub fn values(bytes: &[u8]) {
     let mut file = [bytes, &[0]].concat();
     let lines = bytes.split(|byte| *byte == b'\n').count();
     let mut previous = 0;
-    let mut found = 0;
     for read in env_file::Assignments::new(&mut file) {
         let at = match read {
             Ok(set) => {
@@ -226,9 +225,7 @@ pub fn values(bytes: &[u8]) {
         assert!(previous < at, "line {at} comes after line {previous}");
         assert!(at as usize <= lines, "line {at} of {lines}");
         previous = at;
-        found += 1;
     }
-    assert!(found <= lines, "{found} of {lines}");
 
     if let Ok(text) = text::decode(bytes) {
         assert!(text.len() <= 2 * bytes.len(), "{} of {} bytes", text.len(), bytes.len());

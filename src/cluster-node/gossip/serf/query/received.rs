@@ -447,10 +447,12 @@ mod tests {
     fn a_query_without_a_return_address_gets_no_response() {
         let mut serf = serf(&["a"]);
         let outputs = ask(&mut serf, Query { flags: flag::ACK, addr: Addr(vec![]), ..query(7) });
+        assert_eq!(sent(&outputs), vec![]);
         assert_eq!(serf.respond(at(0), key_of(&outputs), vec![]), Ok(()));
+        assert_eq!(drain(&mut serf), vec![]);
+
         let outputs = ask(&mut serf, Query { flags: flag::ACK, port: 0, ..query(8) });
         assert_eq!(sent(&outputs), vec![]);
-        assert_eq!(drain(&mut serf), vec![]);
     }
 
     #[test]
