@@ -17,7 +17,7 @@ const MAX_MESSAGE_BYTES: usize = 900;
 const MAX_REMEDY_BYTES: usize = 500;
 const MAX_PEERS: usize = 12;
 
-/// What follows from a finding.
+/// What follows from a finding, from the least to the most severe.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Severity {

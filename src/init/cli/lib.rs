@@ -55,16 +55,20 @@ pub fn parse_without_suggesting<T: Parser>(
     };
 
     let invalid = error_context(&error, ContextKind::InvalidArg).first().copied().unwrap_or_default();
+    // `--version` is not declared to clap, which therefore reports it as an unknown option.
+    let stopped_at_version = VERSION.contains(&invalid);
     // `--help` and `--version` work even if operands or values are invalid, but not after an unknown command or option.
-    let is_unknown_name = match error.kind() {
-        ErrorKind::UnknownArgument => is_option(invalid) && !VERSION.contains(&invalid),
-        kind => kind == ErrorKind::InvalidSubcommand,
+    let are_names_known = match error.kind() {
+        ErrorKind::UnknownArgument => stopped_at_version || !is_option(invalid),
+        kind => kind != ErrorKind::InvalidSubcommand,
     };
 
-    let asks_for = |options: &[&str]| !is_unknown_name && contains_option(&arguments, options);
-    if error.kind() == ErrorKind::DisplayHelp || asks_for(HELP) {
+    // clap stops at the first error, so it may not have reached either option.
+    let has_help = are_names_known && contains_option(&arguments, HELP);
+    let has_version = are_names_known && contains_option(&arguments, VERSION);
+    if error.kind() == ErrorKind::DisplayHelp || has_help {
         Ok(Invocation::Help(name))
-    } else if VERSION.contains(&invalid) || asks_for(VERSION) {
+    } else if stopped_at_version || has_version {
         Ok(Invocation::Version)
     } else {
         let command = program.find_subcommand(&name).unwrap_or(&program);

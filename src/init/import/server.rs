@@ -25,7 +25,7 @@ pub struct Server {
     pub is_shown: bool,
 }
 
-/// `loglevel`.
+/// `loglevel`, from the least to the most verbose.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Level {
     /// `critical` or `error`.

@@ -39,9 +39,12 @@ impl Monitor {
             return;
         }
 
-        if counts.is_none_or(Counts::has_drops) {
+        let lacks_table = counts.is_none();
+        let has_drops = counts.is_some_and(Counts::has_drops);
+        if lacks_table || has_drops {
             self.dropped_at = now;
-            // A kernel without counters only loses this advice.
+            // Loads the missing table, or zeroes its counters so that the next read shows only later packets. If the
+            // kernel refuses the table, the node works, but never warns of the host's firewall.
             drop(drops::reset(interface));
         }
 

@@ -28,7 +28,7 @@ impl Namesake {
     pub(super) fn check(&mut self, name: &str, tags: &Tags, now: UnixTime) -> Option<Reason> {
         let tags = tags.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect();
         let Record { node_id, generation, .. } = Record::decode_signed(name, &tags).ok()?;
-        if !self.is_running(node_id.clone(), UnixTime::from_secs(generation), now) {
+        if !self.detect_running(node_id.clone(), UnixTime::from_secs(generation), now) {
             return None;
         }
 
@@ -42,7 +42,7 @@ impl Namesake {
     /// Whether the identity `node`, whose record was `signed` at that time, belongs to a running machine. It may
     /// instead be an earlier installation on this machine. The record of such an installation was signed before this
     /// node started, and disappears within [`REPLACE_TIMEOUT`].
-    fn is_running(&mut self, node: NodeId, signed: UnixTime, now: UnixTime) -> bool {
+    fn detect_running(&mut self, node: NodeId, signed: UnixTime, now: UnixTime) -> bool {
         if node == self.own {
             return false;
         }
@@ -77,7 +77,7 @@ mod tests {
             (4, 1045, 1050, true),
         ] {
             assert_eq!(
-                namesake.is_running(id(node), UnixTime::from_secs(signed), UnixTime::from_secs(now)),
+                namesake.detect_running(id(node), UnixTime::from_secs(signed), UnixTime::from_secs(now)),
                 is_running,
                 "at {now}"
             );

@@ -117,7 +117,7 @@ impl Membership {
                 let others = self.ledger.members().filter(|join| join.node != *self.own_id());
                 let unfamiliar: Vec<Join> = others.filter(|join| !familiar.contains(&join.node)).cloned().collect();
                 let knows_founder = !self.stored.founders.is_disjoint(familiar);
-                let answers: Vec<_> = unfamiliar.iter().map(|join| self.is_inviter(join, knows_founder)).collect();
+                let answers: Vec<_> = unfamiliar.iter().map(|join| self.poll_inviter(join, knows_founder)).collect();
                 let has_inviter = answers.contains(&Some(true));
                 let must_wait = answers.is_empty() || answers.contains(&None);
 
@@ -140,7 +140,7 @@ impl Membership {
 
     /// Whether this unfamiliar member shows that another cluster has invited this node; `None` while it is being asked.
     /// `knows_founder`: a founder was a member of this node's former cluster.
-    fn is_inviter(&mut self, member: &Join, knows_founder: bool) -> Option<bool> {
+    fn poll_inviter(&mut self, member: &Join, knows_founder: bool) -> Option<bool> {
         let is_expelled = self.legacy.imports.iter().any(|import| import.expulsion.node_id == member.node);
         let is_invited = !self.stored.founders.is_empty() && !self.stored.founders.contains(self.own_id());
         // The founders take precedence over the ages, which are wrong after a whole boot with an unset clock.
@@ -165,7 +165,7 @@ impl Membership {
             contact.push = true;
         }
         let asked_at = *contact.age_asked_at.get_or_insert(self.now.boot());
-        self.reached(asked_at + REPORT_WAIT)
+        self.poll_deadline(asked_at + REPORT_WAIT)
     }
 
     /// Whether this member had the key before this node; `None` while it is being asked.

@@ -267,7 +267,7 @@ impl Membership {
             let is_poll = matches!(rank, Rank::Behind | Rank::Absent);
             let is_throttled = is_poll && self.contacts.polls_in_period >= MAX_POLLS_PER_PERIOD;
             let due = if is_throttled { due.max(self.contacts.poll_period_start + POLL_PERIOD) } else { due };
-            if self.contacts.requests.len() >= MAX_PARALLEL_REQUESTS || !self.reached(due) {
+            if self.contacts.requests.len() >= MAX_PARALLEL_REQUESTS || !self.poll_deadline(due) {
                 continue;
             }
 
@@ -292,7 +292,7 @@ impl Membership {
     /// Picks the next live member for an anti-entropy exchange, if one is due.
     fn sync(&mut self) {
         let Some(due) = self.contacts.sync_due else { return };
-        if !self.reached(due) {
+        if !self.poll_deadline(due) {
             return;
         }
         let keys = self.direct_peer_keys();
@@ -430,7 +430,7 @@ impl Membership {
 
         let first = (self.now.boot() + FIRST_PROBE_INTERVAL, FIRST_PROBE_INTERVAL);
         let (due, pause) = *self.contacts.probes.get_or_insert(first);
-        if self.reached(due) {
+        if self.poll_deadline(due) {
             let pause = pause.saturating_mul(2).min(MAX_PROBE_INTERVAL);
             self.contacts.probes = Some((self.now.boot() + pause, pause));
             self.wake_at(self.now.boot() + pause);

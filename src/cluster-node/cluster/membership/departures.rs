@@ -57,7 +57,7 @@ impl Membership {
         for (node, length) in absent {
             let due = earliest.max(self.now.boot() + EPHEMERAL_TIMEOUT.saturating_sub(length));
             let has_left = self.by_node().get(&node).is_some_and(|seen| seen.status == Status::Left);
-            if has_left || (!cut_off.contains(&node) && self.reached(due)) {
+            if has_left || (!cut_off.contains(&node) && self.poll_deadline(due)) {
                 self.forget(&node);
             }
         }

@@ -108,7 +108,7 @@ impl Membership {
         }
         for node in self.stored.forgotten.clone() {
             let until = deadlines.remove(&node).unwrap_or(self.now.boot() + FORGOTTEN_LIFETIME);
-            if self.reached(until) && !in_gossip.contains(&node) {
+            if self.poll_deadline(until) && !in_gossip.contains(&node) {
                 expired.insert(node);
             } else {
                 self.forgotten_until.insert(node, until);

@@ -53,7 +53,7 @@ impl Membership {
         if protected.is_empty() {
             // This node has met no member yet. Right after its start it ignores the message, because gossip may be
             // about to show the members behind the configured seeds.
-            return !self.has_started();
+            return !self.poll_started();
         }
 
         let mut trial = self.ledger.clone();

@@ -137,7 +137,7 @@ impl Membership {
         }
 
         let is_author = self.ledger.target().is_some_and(|(_, new)| new.author == *self.own_id());
-        let leads = is_author || self.is_turn(self.rollout.since + TAKEOVER_DELAY);
+        let leads = is_author || self.poll_turn(self.rollout.since + TAKEOVER_DELAY);
         if self.exposure().is_empty() {
             if leads {
                 self.broadcast(key);
@@ -164,7 +164,7 @@ impl Membership {
 
     /// Takes the next of Serf's steps, once the records of the legacy nodes confirm the previous one.
     fn broadcast(&mut self, key: &Secret) {
-        if self.legacy.broadcasting.is_some() || !self.reached(self.legacy.retry_at) {
+        if self.legacy.broadcasting.is_some() || !self.poll_deadline(self.legacy.retry_at) {
             return;
         }
 
@@ -189,7 +189,7 @@ impl Membership {
                 self.actions.push_back(Action::Broadcast(step, subject));
             }
             // A node that has missed a step never confirms it. The steps are idempotent, so they start again.
-            None if is_stuck && self.reached(self.legacy.retry_at + TAKEOVER_DELAY) => {
+            None if is_stuck && self.poll_deadline(self.legacy.retry_at + TAKEOVER_DELAY) => {
                 self.legacy.broadcast = None;
                 self.changed = true;
             }
@@ -237,7 +237,7 @@ impl Membership {
         let open: Vec<_> = lagging.into_iter().filter(|(name, _)| done(name) != Some(step)).collect();
         if all_accept {
             let cutover_at = *self.legacy.cutover_at.get_or_insert(self.now.boot());
-            if open.is_empty() || self.reached(cutover_at + STRAGGLER_WAIT) {
+            if open.is_empty() || self.poll_deadline(cutover_at + STRAGGLER_WAIT) {
                 return false;
             }
         }
@@ -249,7 +249,7 @@ impl Membership {
             let is_idle = delivery.sending.is_none();
             let retry_at = delivery.retry_at;
             if is_idle
-                && self.reached(retry_at)
+                && self.poll_deadline(retry_at)
                 && let Some(sealed) = sealed::seal(&self.identity, to, &self.generator.draw(), text.as_bytes())
             {
                 self.legacy.orders.entry(name.clone()).or_default().sending = Some((step, key.id().clone()));
@@ -385,7 +385,7 @@ impl Membership {
     /// Signs the queued imports once they are due, and keeps the file `expelled` up to date.
     pub(super) fn import(&mut self) {
         let since = self.connected_since.unwrap_or(Time::ZERO);
-        if !self.legacy.imports.is_empty() && (self.contacts.synced || self.reached(since + IMPORT_DELAY)) {
+        if !self.legacy.imports.is_empty() && (self.contacts.synced || self.poll_deadline(since + IMPORT_DELAY)) {
             self.sign_imports();
         }
         let Some(file) = &self.legacy.file else { return };

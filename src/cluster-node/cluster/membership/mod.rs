@@ -379,7 +379,8 @@ impl Membership {
         self.direct
     }
 
-    /// Runs one pass over all tasks. Each task compares whole states, and schedules the next pass by [`Self::reached`].
+    /// Runs one pass over all tasks. Each task compares whole states, and schedules the next pass by
+    /// [`Self::poll_deadline`].
     fn advance(&mut self) {
         self.changed = false;
         self.due = None;
@@ -414,7 +415,7 @@ impl Membership {
     }
 
     /// Whether the time `due` has come. If not, a pass is scheduled for that time.
-    fn reached(&mut self, due: Time) -> bool {
+    fn poll_deadline(&mut self, due: Time) -> bool {
         self.wake_at(due);
         due <= self.now.boot()
     }

@@ -230,7 +230,7 @@ impl Membership {
 
     /// Prunes from gossip each failed member that is excluded. Gossip would otherwise list it for a day.
     pub(super) fn prune_excluded(&mut self) {
-        if !self.is_member() || !self.reached(self.rollout.since + PRUNE_DELAY) {
+        if !self.is_member() || !self.poll_deadline(self.rollout.since + PRUNE_DELAY) {
             return;
         }
         for (name, seen) in &mut self.observed {

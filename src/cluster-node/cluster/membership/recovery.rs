@@ -80,7 +80,7 @@ impl Membership {
             return self.end_recovery("the other nodes have supplied the statements that this node had lost");
         }
 
-        if self.has_started() && self.has_asked_all() {
+        if self.poll_started() && self.has_asked_all() {
             self.end_recovery("no other member has further statements, so this node continues with those that it has");
             // The statements for the key in use are lost on all nodes. The ledger would select an earlier key, which an
             // expelled node may have. So this node starts a rotation.
@@ -91,7 +91,7 @@ impl Membership {
             return;
         }
 
-        if self.reached(self.recovery.round_due) {
+        if self.poll_deadline(self.recovery.round_due) {
             self.recovery.round_due = self.now.boot() + ROUND_INTERVAL;
             self.wake_at(self.recovery.round_due);
 

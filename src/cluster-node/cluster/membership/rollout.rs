@@ -163,7 +163,7 @@ impl Membership {
 
         let (Some((digest, new)), Some(key)) = (self.ledger.target(), self.target_key()) else {
             let wait = if self.ledger.target().is_some() { KEY_WAIT } else { Duration::ZERO };
-            if self.is_turn(self.rollout.since + wait) {
+            if self.poll_turn(self.rollout.since + wait) {
                 self.sign_new_key();
             }
             return;
@@ -184,45 +184,45 @@ impl Membership {
             self.settle(digest, key);
         } else if adopted {
             let wait = if self.ring().contains(&key) { SERF_STEP_WAIT } else { Duration::ZERO };
-            if self.reached(self.rollout.since + wait) {
+            if self.poll_deadline(self.rollout.since + wait) {
                 self.set_key(KeyUse::Switch, &key);
             }
         } else {
             let keeps_old_key = self.serve_legacy(&key);
-            if !keeps_old_key && !self.is_held() {
+            if !keeps_old_key && !self.poll_held() {
                 self.set_key(KeyUse::Switch, &key);
             }
         }
     }
 
     /// Whether the switch must wait: another member keeps the old key for legacy nodes, or no member has reported yet.
-    fn is_held(&mut self) -> bool {
+    fn poll_held(&mut self) -> bool {
         if let Some(until) = self.contacts.held_until()
-            && !self.reached(until)
+            && !self.poll_deadline(until)
         {
             return true;
         }
 
         let is_author = self.ledger.target().is_some_and(|(_, new)| new.author == *self.own_id());
         let is_synced = self.contacts.synced || self.contacts.peers.values().any(|contact| contact.report.is_some());
-        let may_switch = is_synced || (is_author && !self.is_alone()) || self.has_started();
+        let may_switch = is_synced || (is_author && !self.is_alone()) || self.poll_started();
         !may_switch
     }
 
-    /// Whether gossip has been answering for [`STARTUP_WAIT`].
-    pub(super) fn has_started(&mut self) -> bool {
+    /// Whether gossip has been answering for [`STARTUP_WAIT`]. While that wait runs, a pass is scheduled for its end.
+    pub(super) fn poll_started(&mut self) -> bool {
         let Some(connected_since) = self.connected_since else { return false };
-        self.reached(connected_since + STARTUP_WAIT)
+        self.poll_deadline(connected_since + STARTUP_WAIT)
     }
 
     /// Whether it is this node's turn to perform a task that any member could, and that arose at `since`.
-    pub(super) fn is_turn(&mut self, since: Time) -> bool {
+    pub(super) fn poll_turn(&mut self, since: Time) -> bool {
         // An ephemeral node comes last, because its join stays in the ledger once it has signed.
         let turn_order = |node| (self.is_ephemeral(node), node);
         let before =
             self.live_peers().filter(|peer| peer.seen.direct && turn_order(peer.node) < turn_order(self.own_id()));
         let rank = before.take(LAST_RANK).count() as u64;
-        self.has_started() && self.reached(since + FIRST_TURN_DELAY + times(TURN_INTERVAL, rank))
+        self.poll_started() && self.poll_deadline(since + FIRST_TURN_DELAY + times(TURN_INTERVAL, rank))
     }
 
     /// Records that this node has completed its switch to `key`, which the statement `target` names.
@@ -249,13 +249,13 @@ impl Membership {
         if self.ledger.leaks(key.id()).next().is_some() {
             let leaked_at = *self.rollout.leaked_at.get_or_insert(self.now.boot());
             if is_ordered && *self.primary() != key {
-                if self.is_turn(self.rollout.ring_changed_at) {
+                if self.poll_turn(self.rollout.ring_changed_at) {
                     let orderer = self.legacy.ordered.take().map(|(_, orderer)| orderer);
                     if self.expel_again(orderer) {
                         self.sign_key(self.primary().clone(), true);
                     }
                 }
-            } else if self.live_peers().next().is_some() && self.is_turn(leaked_at + LEGACY_EXPULSION_WAIT) {
+            } else if self.live_peers().next().is_some() && self.poll_turn(leaked_at + LEGACY_EXPULSION_WAIT) {
                 // This needs a live peer: an isolated node may have a stale ledger, and its barrier would omit the
                 // newer members.
                 let has_expelled = self.expel_again(None);
@@ -268,7 +268,7 @@ impl Membership {
         } else if *self.primary() != key && self.rollout.gossiped_keys.contains(self.primary().id()) {
             // The key is signed only after all imports. A node that a legacy node has expelled is a member until its
             // import, and would be sent the key.
-            if self.legacy.imports.is_empty() && self.is_turn(self.rollout.ring_changed_at + SERF_STEP_WAIT) {
+            if self.legacy.imports.is_empty() && self.poll_turn(self.rollout.ring_changed_at + SERF_STEP_WAIT) {
                 self.sign_key(self.primary().clone(), true);
             }
         } else {
@@ -298,7 +298,7 @@ impl Membership {
         }
 
         let since = self.connected_since.unwrap_or(Time::ZERO).max(self.rollout.ring_changed_at);
-        if !self.reached(since + UNKNOWN_KEY_WAIT) {
+        if !self.poll_deadline(since + UNKNOWN_KEY_WAIT) {
             return;
         }
 
@@ -315,7 +315,7 @@ impl Membership {
 
     /// Asks gossip to accept or to use `key`, unless a request is in flight or has just failed.
     pub(super) fn set_key(&mut self, step: KeyUse, key: &Secret) {
-        if self.direct && self.rollout.setting.is_none() && self.reached(self.rollout.retry_at) {
+        if self.direct && self.rollout.setting.is_none() && self.poll_deadline(self.rollout.retry_at) {
             self.rollout.setting = Some((step, key.clone()));
             self.actions.push_back(Action::SetKey(step, key.clone()));
         }

@@ -20,7 +20,7 @@ impl Pathfinder {
     pub(super) fn await_move(&mut self, now: Time, address: Ipv4Addr) {
         let moved_at = self.links.get(&address).and_then(|link| link.moved_at);
         if let Some(moved_at) = moved_at
-            && self.reached(now, moved_at + MOVE_GRACE)
+            && self.poll_deadline(now, moved_at + MOVE_GRACE)
         {
             self.links.entry(address).and_modify(|link| link.moved_at = None);
         }
@@ -36,7 +36,7 @@ impl Pathfinder {
 
         let received = link.flow.received();
         let scan = *link.scan.get_or_insert(Scan { due: now + MIN_INTERVAL, attempts: 0, received });
-        if !self.reached(now, scan.due) {
+        if !self.poll_deadline(now, scan.due) {
             return;
         }
         if self.read_at.is_none_or(|read_at| read_at < scan.due) {

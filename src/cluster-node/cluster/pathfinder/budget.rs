@@ -44,7 +44,7 @@ impl Budget {
 impl Pathfinder {
     /// Whether messages for the path to `peer` may be sent now. If not, a tick is scheduled for them.
     pub(super) fn may_send(&mut self, now: Time, peer: Ipv4Addr) -> bool {
-        self.is_within_budget(now, peer, 0)
+        self.poll_budget(now, peer, 0)
     }
 
     /// Whether a ping may be sent to `peer` now. A ping on a tunnel with a session may use the reserve, and a ping on a
@@ -56,16 +56,17 @@ impl Pathfinder {
         }
 
         let has_tunnel = link.is_direct() && link.session.is_some();
-        self.is_within_budget(now, peer, if has_tunnel { RESERVE } else { 0 })
+        self.poll_budget(now, peer, if has_tunnel { RESERVE } else { 0 })
     }
 
-    fn is_within_budget(&mut self, now: Time, peer: Ipv4Addr, reserve: u64) -> bool {
+    /// Whether the budget, with `reserve` more messages, allows one now. If not, a tick is scheduled for it.
+    fn poll_budget(&mut self, now: Time, peer: Ipv4Addr, reserve: u64) -> bool {
         let burst = MIN_BURST + BURST_PER_PEER * self.links.len() as u64 + reserve;
         let excess = self.budget.debt.saturating_sub(times(MESSAGE_INTERVAL, burst));
         if !excess.is_zero() {
             self.budget.first_waiting.get_or_insert(peer);
         }
         // The message is due as soon as the bucket has refilled by the excess.
-        self.reached(now, now + excess)
+        self.poll_deadline(now, now + excess)
     }
 }

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use super::Pathfinder;
 use super::link::Link;
+use super::message::Reply;
 use super::notes::CARRIERS_PER_ATTEMPT;
 use crate::span::times;
 use base::Time;
@@ -43,16 +44,19 @@ impl Pathfinder {
             return;
         }
 
-        let needs_ping = link.flow.pinged_at.is_none() && link.pings == 0;
-        let pinged_at = *link.flow.pinged_at.get_or_insert(now);
+        // The wait for a pong begins with a ping, unless an earlier one is still unanswered. That one serves as well,
+        // and a second would count towards breaking the path.
+        let needs_ping = link.flow.pong_awaited_since.is_none() && link.pings == 0;
+        let awaited_since = *link.flow.pong_awaited_since.get_or_insert(now);
         let attempts = link.flow.attempts;
         let timeout = link.round_trip.saturating_mul(2).clamp(MIN_PONG_TIMEOUT, MAX_PONG_TIMEOUT);
         if needs_ping {
-            self.ping(now, relay);
+            self.send_counted_ping(now, relay);
         }
 
-        let due = pinged_at + timeout + ATTEMPT_INTERVAL.saturating_mul(attempts);
-        if attempts >= MAX_ATTEMPTS || !self.reached(now, due) || !self.may_send(now, relay) {
+        let due = awaited_since + timeout + ATTEMPT_INTERVAL.saturating_mul(attempts);
+        // The last two tests schedule a tick if they fail, so each runs only if nothing before it forbids the attempt.
+        if attempts >= MAX_ATTEMPTS || !self.poll_deadline(now, due) || !self.may_send(now, relay) {
             return;
         }
 
@@ -64,7 +68,7 @@ impl Pathfinder {
         let carriers = standbys.chunks(CARRIERS_PER_ATTEMPT).cycle().nth(attempts as usize).unwrap_or_default();
         for peer in forwarded.map(|(peer, _)| *peer).collect::<Vec<_>>() {
             for carrier in carriers {
-                self.send_note(*carrier, peer, true);
+                self.send_note(*carrier, peer, Reply::Wanted);
             }
         }
 

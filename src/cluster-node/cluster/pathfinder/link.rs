@@ -316,8 +316,8 @@ pub(super) struct Flow {
     pub counters: (u64, u64),
     /// Whether the tunnel has sent packets since the last read that showed received ones.
     pub is_unanswered: bool,
-    /// When the relay was pinged because of `is_unanswered`.
-    pub pinged_at: Option<Time>,
+    /// Since when a pong of the relay is awaited because of `is_unanswered`.
+    pub pong_awaited_since: Option<Time>,
     /// How often the standbys were asked since.
     pub attempts: u32,
 }

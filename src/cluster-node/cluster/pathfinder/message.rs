@@ -49,6 +49,13 @@ pub struct Heartbeat {
     pub seen_at: Option<SocketAddr>,
 }
 
+/// Whether the author of a note wants a note in return.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Reply {
+    Wanted,
+    Unwanted,
+}
+
 /// What one node tells another through a common peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Note {

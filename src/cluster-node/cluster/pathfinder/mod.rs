@@ -388,7 +388,7 @@ impl Pathfinder {
     }
 
     /// Whether `due` has come. If not, the next tick is no later than that.
-    fn reached(&mut self, now: Time, due: Time) -> bool {
+    fn poll_deadline(&mut self, now: Time, due: Time) -> bool {
         self.wake_at(now, due);
         now >= due
     }
@@ -409,7 +409,7 @@ impl Pathfinder {
 
     /// Keeps the known state of the device at most `max_age` old.
     fn poll_device(&mut self, now: Time, max_age: Duration) {
-        if self.reached(now, self.read_at.map_or(Time::ZERO, |read_at| read_at + max_age)) {
+        if self.poll_deadline(now, self.read_at.map_or(Time::ZERO, |read_at| read_at + max_age)) {
             self.read_device();
         }
     }

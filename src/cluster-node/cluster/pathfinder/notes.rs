@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use super::link::{Link, Search};
-use super::message::{Message, Note, Route};
+use super::message::{Message, Note, Reply, Route};
 use super::watch::Pace;
 use super::{Output, Pathfinder, backoff};
 use base::Time;
@@ -57,10 +57,10 @@ impl Pathfinder {
         let lacks_tunnel = link.is_direct() && link.session.is_none();
 
         self.wake_at(now, since + OUTAGE_DELAY);
-        if lacks_tunnel && now < since + POLL_DURATION && self.reached(now, since + NAT_GRACE) {
+        if lacks_tunnel && now < since + POLL_DURATION && self.poll_deadline(now, since + NAT_GRACE) {
             self.poll_device(now, POLL_INTERVAL);
         }
-        if !self.reached(now, due) || !self.may_send(now, address) {
+        if !self.poll_deadline(now, due) || !self.may_send(now, address) {
             return;
         }
 
@@ -71,7 +71,7 @@ impl Pathfinder {
             // If the present path works after all, the pong arrives before any note.
             self.send_ping(now, address);
             for carrier in self.carriers(now, address, attempts) {
-                self.send_note(carrier, address, true);
+                self.send_note(carrier, address, Reply::Wanted);
             }
         }
 
@@ -126,14 +126,15 @@ impl Pathfinder {
     }
 
     /// Sends a note through the relay of the path, or else through the last carrier.
-    pub(super) fn tell(&mut self, to: Ipv4Addr, asks: bool) {
+    pub(super) fn tell(&mut self, to: Ipv4Addr, reply: Reply) {
         if let Some(carrier) = self.links.get(&to).and_then(|link| link.route.via.or(link.carrier)) {
-            self.send_note(carrier, to, asks);
+            self.send_note(carrier, to, reply);
         }
     }
 
-    pub(super) fn send_note(&mut self, carrier: Ipv4Addr, peer: Ipv4Addr, asks: bool) {
+    pub(super) fn send_note(&mut self, carrier: Ipv4Addr, peer: Ipv4Addr, reply: Reply) {
         let Some(link) = self.links.get_mut(&peer) else { return };
+        let asks = reply == Reply::Wanted;
         let punches = link.punch.until.is_some();
         let has_session = link.session.is_some();
         let mut note = Note { peer, route: link.route, asks, punches, has_session, tag: [0; 16], seen_at: None };
@@ -232,7 +233,7 @@ impl Pathfinder {
         self.join_round(now, &note, is_moved);
         let has_news = self.links.get(&peer).is_some_and(|link| link.route != note.route);
         if note.asks || has_news {
-            self.send_note(carrier, peer, false);
+            self.send_note(carrier, peer, Reply::Unwanted);
         }
     }
 

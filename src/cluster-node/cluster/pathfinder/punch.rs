@@ -4,6 +4,7 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
+use super::message::Reply;
 use super::watch::Pace;
 use super::{Note, Output, Pathfinder, backoff, is_private};
 use crate::span::{divided, times};
@@ -71,19 +72,19 @@ impl Pathfinder {
             // version now.
             self.propose(now, address, None);
             self.due = Some(now);
-            return self.tell(address, false);
+            return self.tell(address, Reply::Unwanted);
         }
 
         match round_end {
-            Some(end) if self.reached(now, end) => return self.end_round(now, address),
-            None if !is_alive || !self.reached(now, due) => return,
+            Some(end) if self.poll_deadline(now, end) => return self.end_round(now, address),
+            None if !is_alive || !self.poll_deadline(now, due) => return,
             None if !has_session => self.begin_round(now, address),
             None | Some(_) => {}
         }
 
         self.poll_device(now, POLL_INTERVAL);
-        if self.reached(now, due) && self.may_send(now, address) {
-            self.tell(address, true);
+        if self.poll_deadline(now, due) && self.may_send(now, address) {
+            self.tell(address, Reply::Wanted);
             let due = now + if has_session { POLL_INTERVAL } else { NOTE_INTERVAL };
             if let Some(link) = self.links.get_mut(&address) {
                 link.punch.due = due;

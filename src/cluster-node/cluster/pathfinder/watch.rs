@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use super::link::{Link, Recheck};
-use super::message::{Heartbeat, Message};
+use super::message::{Heartbeat, Message, Reply};
 use super::{Output, Pathfinder, backoff};
 use crate::span::{divided, times};
 use base::Time;
@@ -85,14 +85,14 @@ impl Pathfinder {
             return;
         }
         let due = ping_due(link, pace, self.own > address);
-        if self.reached(now, due) && self.may_ping(now, address) {
-            self.ping(now, address);
+        if self.poll_deadline(now, due) && self.may_ping(now, address) {
+            self.send_counted_ping(now, address);
         }
         self.rejoin(now, address, pace);
     }
 
     /// Sends a ping that counts as missed until the peer is heard.
-    pub(super) fn ping(&mut self, now: Time, address: Ipv4Addr) {
+    pub(super) fn send_counted_ping(&mut self, now: Time, address: Ipv4Addr) {
         self.send_ping(now, address);
         let Some(link) = self.links.get_mut(&address) else { return };
         link.pinged_at = now;
@@ -102,7 +102,7 @@ impl Pathfinder {
         }
         // The peer may not know of the new route, because the note with it was lost.
         if link.heard_at.is_none() && link.pings > 1 && !link.is_broken() {
-            self.tell(address, true);
+            self.tell(address, Reply::Wanted);
         }
         self.wake_at(now, now + MIN_RETRY_DELAY);
     }
@@ -128,7 +128,7 @@ impl Pathfinder {
         let Some(link) = self.links.get(&address) else { return };
         let Some(Recheck { due, pings }) = link.recheck else { return };
         let retry_delay = retry_delay(link);
-        if pings > RECHECK_PINGS || !self.reached(now, due) || !self.may_ping(now, address) {
+        if pings > RECHECK_PINGS || !self.poll_deadline(now, due) || !self.may_ping(now, address) {
             return;
         }
         let recheck = Recheck { due: now + retry_delay, pings: pings + 1 };
@@ -145,7 +145,7 @@ impl Pathfinder {
             link.heartbeat = Some(heartbeat);
             self.send_heartbeat(from, Message::Pong);
             if self.may_ping(now, from) {
-                self.ping(now, from);
+                self.send_counted_ping(now, from);
             }
             return;
         }

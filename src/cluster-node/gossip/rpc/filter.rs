@@ -28,9 +28,11 @@ pub struct MemberFilter {
 }
 
 impl MemberFilter {
-    /// Creates a filter from regular expressions, each of which must match the whole text. An empty `name` or `status`
-    /// admits all members; an empty expression for a tag admits only an empty value. `None` if an expression is invalid
-    /// or too large, or if there are too many tags.
+    /// Creates a filter from regular expressions. As in Serf, each is put between `^` and `$` without a group: `a` must
+    /// match the whole text, but `a|b` matches any text that begins with `a` or ends with `b`.
+    ///
+    /// An empty `name` or `status` admits all members; an empty expression for a tag admits only an empty value. `None`
+    /// if an expression is invalid or too large, or if there are too many tags.
     pub fn new(name: &[u8], status: &[u8], tags: &Tags) -> Option<MemberFilter> {
         if tags.len() > MAX_FILTER_TAGS {
             return None;

@@ -294,6 +294,7 @@ impl View {
     pub fn completed(&self) -> Option<Mark> {
         let mark = self.servers.first()?.mark?;
         let has_succeeded = mark.after.is_some();
+        // `None` is less than any epoch.
         let is_new = Some(mark.epoch) > self.current();
         let have_all_followed = self.servers.iter().all(|server| server.mark == Some(mark));
         (has_succeeded && is_new && have_all_followed).then_some(mark)

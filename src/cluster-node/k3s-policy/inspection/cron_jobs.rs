@@ -16,6 +16,7 @@ pub(super) fn failure(cron: &Workload, jobs: &[Job]) -> Option<Cause> {
 
     let Workload { metadata, spec, status, .. } = cron;
     let own = jobs.iter().filter(|job| job.metadata.owner_references.iter().any(|owner| owner.uid == metadata.uid));
+    // `None` is less than any time, so all jobs are recent if none has succeeded.
     let recent = own.filter(|job| Some(&job.metadata.creation_timestamp) >= status.last_successful_time.as_ref());
     let finished = recent.filter_map(|job| Some((job, final_condition(job)?)));
     let last = finished.max_by_key(|(job, _)| &job.metadata.creation_timestamp);

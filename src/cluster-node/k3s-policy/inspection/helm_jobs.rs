@@ -71,6 +71,7 @@ impl HelmJobs {
     /// The revisions that have failed since the deployed one. Helm keeps earlier failures too.
     fn failed_revisions(&self, job: &Job) -> usize {
         let deployed = self.revisions(job, "deployed").into_iter().max();
+        // `None` is less than any revision, so all failures count if none is deployed.
         self.revisions(job, "failed").into_iter().filter(|version| Some(*version) > deployed).count()
     }
 

@@ -55,7 +55,7 @@ pub struct Validity {
     pub not_after: UnixTime,
 }
 
-/// How near a certificate is to its expiry.
+/// How near a certificate is to its expiry, in the order in which it passes the stages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Stage {
     /// A start of k3s might not renew it yet.

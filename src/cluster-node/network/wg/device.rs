@@ -223,10 +223,10 @@ impl Changes {
     /// Changes that arrive together are reported once. Cancel-safe.
     pub async fn next(&mut self) -> bool {
         while let Some(event) = self.messages.next().await {
-            if self.is_relevant(&event) {
-                // Drains the waiting events. `is_relevant` is called only for its side effect: it records the alias.
+            if self.observe_event(&event) {
+                // Drains the waiting events. They may change the alias.
                 while let Some(Some(more)) = self.messages.next().now_or_never() {
-                    self.is_relevant(&more);
+                    self.observe_event(&more);
                 }
                 return true;
             }
@@ -252,8 +252,8 @@ impl Changes {
         self.names.contains(name) || !leads_to_containers
     }
 
-    /// Whether the event concerns a watched interface. Remembers the alias of the first watched interface.
-    fn is_relevant(&mut self, event: &LinkEvent) -> bool {
+    /// Remembers the alias of the first watched interface. Returns whether the event concerns a watched interface.
+    fn observe_event(&mut self, event: &LinkEvent) -> bool {
         match event {
             LinkEvent::Link(name, alias) => {
                 if self.names.first() == Some(name) {

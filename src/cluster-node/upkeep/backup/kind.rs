@@ -9,7 +9,7 @@ use base::UnixTime;
 /// A tree counts as busy for this long after a change.
 const BUSY_TIME: Duration = Duration::from_secs(10 * 60);
 
-/// How far a snapshot can be trusted.
+/// How far a snapshot can be trusted, from best to worst.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Kind {

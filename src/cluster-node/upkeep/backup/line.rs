@@ -111,6 +111,7 @@ fn is_false_split(all: &[Snapshot], node_id: &str, predecessor: &Predecessor) ->
     let first_record = all.iter().filter(|it| it.node_id == node_id).filter(names_predecessor).map(|it| it.time).min();
     let Some(first_record) = first_record else { return false };
 
+    // `None` is less than any position, so this excludes the snapshots that no record names.
     let is_left_out = |it: &&Snapshot| it.node_id == predecessor.node_id && it.position > Some(predecessor.position);
     // A position without a time is that of a run with a record, and not of a snapshot of 0.3.0.
     let ends_at_a_record = predecessor.position.time == UnixTime::EPOCH;

@@ -58,6 +58,7 @@ pub fn expired<'a>(line: &Line<'a>, retention: Retention, now: UnixTime) -> Vec<
     kept.retain(|it| is_intact(it) || is_recent(it, now) || !is_outlived(it, line, retention));
 
     let kept_ids = BTreeSet::from_iter(kept.iter().map(|it| &it.id));
+    // All snapshots of a run have the same position, so a position identifies the run.
     let kept_runs = BTreeSet::from_iter(kept.iter().map(|it| it.position));
     // The snapshot with a run's record stays as long as any snapshot of that run.
     let is_kept =
@@ -70,12 +71,15 @@ pub fn expired<'a>(line: &Line<'a>, retention: Retention, now: UnixTime) -> Vec<
 /// the retention. Without this rule it could stay for ever, since its own series may get no further snapshot.
 fn is_outlived(snapshot: &Snapshot, line: &Line, retention: Retention) -> bool {
     let own_kind = if snapshot.position.is_some() { snapshot.kind } else { snapshot.tagged };
-    let is_as_good = |it: &&Snapshot| it.kind.has_data() && it.kind <= own_kind;
+    // `Kind` is ordered from best to worst.
+    let is_at_least_as_good = |it: &&Snapshot| it.kind.has_data() && it.kind <= own_kind;
+    // `None` is less than any position, so only the time decides for a snapshot that no record names.
     let is_later = |it: &&Snapshot| it.position > snapshot.position && it.time > snapshot.time;
 
     let of_source =
         line.snapshots.iter().copied().filter(|it| it.node_id == line.node_id && it.source == snapshot.source);
-    let later_days = Vec::from_iter(of_source.filter(is_as_good).filter(is_later).map(|it| day_number(it.time)));
+    let later_days =
+        Vec::from_iter(of_source.filter(is_at_least_as_good).filter(is_later).map(|it| day_number(it.time)));
 
     if later_days.is_empty() {
         return false;

@@ -187,6 +187,7 @@ pub fn hold(patch: Version, is_server: bool, members: &[Member]) -> Option<Strin
         return Some(printable(&format!("{} does not answer", silent.name)));
     }
 
+    // `None` is less than any version, so a member that reports none lacks the patch.
     let has_it = |member: &Member| member.report.is_some_and(|it| it.version >= Some(patch));
     let servers = || members.iter().filter(|member| member.is_server);
     let are_servers_ahead = servers().any(has_it) && servers().filter(|server| server.is_alive).all(has_it);

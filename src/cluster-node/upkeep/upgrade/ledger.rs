@@ -48,6 +48,7 @@ pub struct Ledger {
 impl Ledger {
     /// Whether only the owner's command may install `version`. A full list also stands for all older versions.
     pub fn bars(&self, version: &Version) -> bool {
+        // The first barred version is the oldest.
         let is_forgotten = self.barred.len() >= MAX_BARRED_VERSIONS && self.barred.first() > Some(version);
         is_forgotten || self.barred.contains(version)
     }

@@ -24,6 +24,7 @@ pub enum UpgradeStatus {
 impl UpgradeStatus {
     /// The status of the image `running`. `baseline` is the stored one, which has the reason for a rollback.
     pub fn of(entries: &[BootEntry], running: &Version, baseline: Option<&Baseline>) -> UpgradeStatus {
+        // An image that is marked good has `None` tries left, which is less than `Some(0)`.
         let waiting = entries.iter().filter(|entry| entry.version > *running && entry.tries_left > Some(0));
         if let Some(next) = waiting.map(|entry| &entry.version).max() {
             return UpgradeStatus::Pending(next.to_string());

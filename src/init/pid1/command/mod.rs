@@ -210,7 +210,7 @@ impl Wrapper {
             self.wrap.not_run = true;
             self.command = Command::Exited(self.wrap.status(CANNOT_EXECUTE));
             self.request_shutdown();
-        } else if !self.log_throttle.is_throttled(time(), FORK_THROTTLE_KEY) {
+        } else if self.log_throttle.admit(time(), FORK_THROTTLE_KEY) {
             log::warn!("{}", messages::command_not_forked(errno));
         }
     }
@@ -296,12 +296,12 @@ impl Wrapper {
             SignalAction::Forward if self.wrap.shuts_down(number) => self.request_shutdown(),
             SignalAction::Forward => self.forward(number),
             SignalAction::Shutdown(_) => {
-                if !self.log_throttle.is_throttled(time(), number) {
+                if self.log_throttle.admit(time(), number) {
                     log::info!("pid {pid} user {user} asks to shut down ({})", name(Signal(number)));
                 }
                 self.request_shutdown();
             }
-            SignalAction::Ignore(reason) if !self.log_throttle.is_throttled(time(), number) => {
+            SignalAction::Ignore(reason) if self.log_throttle.admit(time(), number) => {
                 log::info!("{} from pid {pid} user {user} is ignored: {reason}", name(Signal(number)));
             }
             _ => {}

@@ -14,12 +14,12 @@ const MIN_LOG_INTERVAL: Duration = Duration::from_secs(1);
 pub struct LogThrottle(pub BTreeMap<i32, Time>);
 
 impl LogThrottle {
-    /// Whether signal `number` was logged a moment ago. If not, the caller logs it now.
-    pub fn is_throttled(&mut self, now: Time, number: i32) -> bool {
+    /// Records that the caller logs signal `number` now; returns `false` instead if it was logged a moment ago.
+    pub fn admit(&mut self, now: Time, number: i32) -> bool {
         let recent = self.0.get(&number).is_some_and(|last| now.since(*last) < MIN_LOG_INTERVAL);
         if !recent {
             self.0.insert(number, now);
         }
-        recent
+        !recent
     }
 }

@@ -126,7 +126,7 @@ impl Node {
         }
         let changes: Vec<Change> =
             differences.iter().filter(|found| found.fate != ReloadEffect::Same).map(Change::new).collect();
-        let is_logged = !changes.is_empty() || !self.log_throttle.is_throttled(time(), UNCHANGED_THROTTLE_KEY);
+        let is_logged = !changes.is_empty() || self.log_throttle.admit(time(), UNCHANGED_THROTTLE_KEY);
         let generation = self.status_writer.reloaded(changes);
         self.publish();
         self.save_snapshot();

@@ -132,7 +132,7 @@ impl Jobs {
         for (name, job) in &mut self.jobs {
             let zone = job.zone.clone();
             let handled_before = job.handled;
-            if job.is_due(now, &|at| offset(zone.as_deref(), at)) {
+            if job.take_due(now, &|at| offset(zone.as_deref(), at)) {
                 job.unfinished.get_or_insert(BeforeRun { handled: handled_before, ended_runs: job.ended_runs });
                 names.push(name.clone());
             }
@@ -174,7 +174,7 @@ impl Job {
     }
 
     /// Whether the job is to start now. If a scheduled time has passed, marks all times up to `now` as handled.
-    fn is_due(&mut self, now: i64, offset: Offset<'_>) -> bool {
+    fn take_due(&mut self, now: i64, offset: Offset<'_>) -> bool {
         let has_fixed_times = !self.schedule.follows_clock();
         if now < self.handled {
             // The clock was set back.

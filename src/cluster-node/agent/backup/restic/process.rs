@@ -209,7 +209,7 @@ impl Restic<'_> {
         if let Some(error) = complaint.lasting_error() {
             return Err(error);
         }
-        if errors.is_stuck(&complaint) {
+        if errors.detect_stall(&complaint) {
             return Err(Error::Absent("the connection is lost".to_owned()));
         }
         errors.add(&complaint, shown);

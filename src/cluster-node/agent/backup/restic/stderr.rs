@@ -182,8 +182,8 @@ impl Errors {
         self.last.push_back(shown);
     }
 
-    /// Whether restic keeps retrying on an SFTP session that has ended.
-    pub(super) fn is_stuck(&mut self, complaint: &Complaint) -> bool {
+    /// Whether restic keeps retrying on an SFTP session that has ended. The first such retry starts the timer.
+    pub(super) fn detect_stall(&mut self, complaint: &Complaint) -> bool {
         let retries_on_lost_session = complaint.has(LOST_SFTP_SESSION) && complaint.has(RETRY);
         if !retries_on_lost_session {
             return false;

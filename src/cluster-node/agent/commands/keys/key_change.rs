@@ -126,6 +126,7 @@ pub(crate) fn await_completion(paths: &Paths, mut progress: Progress) -> base::R
     }
 
     let key = progress.target.ok_or("the cluster has no key yet; see 'node-agent status'")?;
+    // `Reach` has the most advanced stage first, so `present` are the nodes that use the key.
     let (present, away): (Vec<&NodeProgress>, Vec<_>) =
         progress.nodes.iter().partition(|node| node.reach <= Reach::Switched);
     // Omit an earlier identity whose name a live node now has. The list of recipients has shown both with their ids.

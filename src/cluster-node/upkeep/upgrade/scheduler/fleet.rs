@@ -152,6 +152,7 @@ impl Fleet {
 
         for machine in self.0.values_mut() {
             let offered = release.version_for(&machine.image.architecture);
+            // `None` is less than any version, so a machine does not lag if the release has no image for it.
             let lags = Some(&machine.image.version) < offered && Some(&machine.image.version) < newest.as_ref();
             machine.lags_since = match machine.lags_since {
                 // A wrong clock may have dated it ahead.
