@@ -52,7 +52,7 @@ failing_disk() {
     refuses 'that backup is of default/photos' agent restore --volume default/db --at "$id" || return
     refuses 'no backup has the id 20260301' agent restore --volume default/photos --at 20260301 || return
 
-    restored new --at "$id" || return
+    restore_onto new --at "$id" || return
     has_photo_count "$photos" 3
 }
 
@@ -92,7 +92,7 @@ flipped_bit() {
     has_photo_count "$storage/.set-aside" 7 || return
     has_photo_count "$photos" 8 || return
 
-    ! restored new || return
+    ! restore_onto new || return
     kept=$(echo "$storage"/.set-aside/*.incomplete)
     # The photo that the first computer has, and that the incomplete restore lacks.
     lost=$(comm -23 <(ls "computers/first${photos#"$root"}") <(ls "$kept"))
@@ -140,7 +140,7 @@ cut_volume_waits_for_the_owner() {
     plain repair index || return
     plain repair snapshots --forget || return
 
-    ! restored new || return
+    ! restore_onto new || return
     says 'has cut files of its backup short' findings || return
     [ ! -e "$photos" ] || because 'a pod could start on the incomplete volume' || return
 
@@ -179,7 +179,7 @@ damaged_settings() {
     computer new || return
     replace_node || return
     says 'taking earlier ones' agent restore n1 || return
-    starts || return
+    start_node || return
     has_contents "$photos" late || return
 
     plain repair index || return
@@ -203,7 +203,7 @@ empty_snapshot_files() {
     computer new || return
     replace_node || return
     says "5 of the repository's snapshots cannot be read" agent restore n1 || return
-    starts || return
+    start_node || return
     has_contents "$photos" early
 }
 
@@ -215,7 +215,7 @@ lost_index() {
     rm server/n1/index/* || return
     agent backup now || return
     has_kinds _photos 'complete complete' || return
-    restored new || return
+    restore_onto new || return
     has_contents "$photos" photo
 }
 
@@ -234,7 +234,7 @@ broken_connections() {
     # Each line of `breaks` has the command of restic, the number of connections that break, the bytes after which each
     # breaks, and the exit status.
     printf 'restore %s\n' '1 24000000 0' '99 24000000' >breaks
-    starts || return
+    start_node || return
     diff -r "$photos" "computers/first${photos#"$root"}" || return
     [ "$(grep -cx restore starts)" -gt 3 ] || because "restic was started for: $(xargs <starts)"
 }
@@ -318,7 +318,7 @@ full_node() {
 
     says 'saved default/photos' agent backup now || return
     [ -z "$(ls server/n1/locks)" ] || because 'a lock is left' || return
-    restored new || return
+    restore_onto new || return
     has_photo_count "$photos" 2
 }
 

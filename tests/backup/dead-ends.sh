@@ -28,7 +28,7 @@ damaged_volume() {
     [ -e "$cache/large" ] || return
     leaves_nothing || return
 
-    ! restored new || return
+    ! restore_onto new || return
     has_contents "$photos" photo || return
     says 'default/cache is not restored' findings || return
     is_k3s_held || return
@@ -39,7 +39,7 @@ damaged_volume() {
     says 'default/cache: not restored' agent backup status || return
     [ "$(stat -c %a "$storage")" = 700 ] || return
 
-    ! restored other || return
+    ! restore_onto other || return
     agent restore --volume default/cache --at "$(date -u -d '2 days ago' +%F)" || return
     agent backup scheduled || return
     has_contents "$cache" early || return
@@ -68,7 +68,7 @@ small_disk() {
     computer smaller 20m || return
     replace_node || return
     says 'not restored until there is room: default/cache' agent restore n1 || return
-    ! starts || return
+    ! start_node || return
     has_contents "$photos" photo || return
     says 'it needs 30M' findings || return
     leaves_nothing || return
@@ -102,20 +102,20 @@ sparse_file() {
     [ "$(md5sum <"$cache/large")" = "$sum" ] || return
 
     computer equal 30m || return
-    restored equal || return
+    restore_onto equal || return
     [ "$(md5sum <"$cache/large")" = "$sum" ]
 }
 
 data_disk() {
     mount_disk "$media" || return
     put "$media/album" photo || return
-    described "$media/album" >before || return
+    describe "$media/album" >before || return
     configure '  disks: [/mnt/media]' || return
     succeeds || return
     umount "$media" || return
     mount_disk "$media" || return
     agent restore --volume /mnt/media || return
-    described "$media/album" | diff before - || return
+    describe "$media/album" | diff before - || return
 
     put "$media/album" changed || return
     put "$media/new" new || return
@@ -129,7 +129,7 @@ data_disk() {
     mount_disk "$media" || return
     replace_node || return
     agent restore n1 || return
-    starts || return
+    start_node || return
     has_contents "$media/album" photo || return
     leaves_nothing
 }
@@ -186,7 +186,7 @@ waiting_server() {
     rm clock || return
     put "$photos" late || return
     succeeds || return
-    restored new || return
+    restore_onto new || return
     has_contents "$photos" late || return
     is_k3s_held || return
     says 'the restore goes on' agent restore --cancel || return
@@ -196,12 +196,12 @@ waiting_server() {
     refuses 'there is no repository' agent restore n3 || return
     [ -e "$root/var/lib/cluster-os/restore/settings/node.yaml" ] || return
     agent restore n1 --at "$(date -u -d '2 days ago' +%F)" || return
-    starts || return
+    start_node || return
     has_contents "$photos" early || return
     has_contents "$cache" same || return
     is_k3s_held || return
     agent restore n1 || return
-    starts || return
+    start_node || return
     has_contents "$photos" late
 }
 
@@ -219,7 +219,7 @@ restore_after_a_cancel() {
     [ ! -e "$photos" ] || return
 
     agent restore n1 || return
-    starts || return
+    start_node || return
     has_contents "$photos" photo
 }
 

@@ -9,14 +9,14 @@ set -uo pipefail
 watch_restic
 serve_sftp
 
-plays() { FORGET=$(manual_forget) PASSWORD=$password KEY=$key python3 -B "$here/$1.py" "$seed" "${EVENTS:-30}"; }
-undamaged() { plays histories; }
-damaged() { plays damaged_histories; }
+play() { FORGET=$(manual_forget) PASSWORD=$password KEY=$key python3 -B "$here/$1.py" "$seed" "${EVENTS:-30}"; }
+play_undamaged() { play histories; }
+play_damaged() { play damaged_histories; }
 
 first_seed=${BACKUP_SEED:-1}
 last_seed=$((first_seed + ${HISTORIES:-2} - 1))
 for seed in $(seq "$first_seed" "$last_seed"); do
-    check "history-$seed" scene undamaged
-    check "damaged-history-$seed" scene damaged
+    check "history-$seed" scene play_undamaged
+    check "damaged-history-$seed" scene play_damaged
 done
 summary

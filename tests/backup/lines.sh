@@ -20,7 +20,7 @@ rehearsal() {
     real=$(node_id) || return
     clock '9 days ago' || return
     night before || return
-    restored spare || return
+    restore_onto spare || return
     has_contents "$photos" before || return
     spare=$(node_id) || return
 
@@ -43,7 +43,7 @@ rehearsal() {
     replace_node || return
     refuses "--from $real (" agent restore n1 || return
     refuses "--from $spare (" agent restore n1 --at 2999-01-01 || return
-    restored third --from "$real" || return
+    restore_onto third --from "$real" || return
     has_contents "$photos" 'real 6'
 }
 
@@ -117,7 +117,7 @@ wrong_clocks() {
     volume_has past || return
     volume_has second --at "$(date -u -d '2 days ago' +%F)" || return
 
-    restored new || return
+    restore_onto new || return
     has_contents "$photos" past
 }
 
@@ -195,7 +195,7 @@ lost_during_the_first_upload() {
     echo 3 >fatal-start || return
     ! night photo || return
     rm fatal-start || return
-    restored new || return
+    restore_onto new || return
     has_contents "$photos" photo
 }
 
@@ -239,7 +239,7 @@ forget_of_the_manual() {
         because "the backups are: $(agent backup list)" || return
     agent restore --volume default/db --at "$(date -u -d '100 days ago' +%F)" || return
     has_contents "$db" quiet || return
-    restored new || return
+    restore_onto new || return
     has_contents "$photos" 'night 3'
 }
 
@@ -272,7 +272,7 @@ repository_of_0_3_0() {
     computer small 50m || return
     replace_node || return
     agent restore n1 || return
-    starts || return
+    start_node || return
     has_contents "$photos" second || return
     [ "$(stat -c %s "$vm/file")" = $((100 << 20)) ] || return
 
@@ -286,7 +286,7 @@ repository_of_0_3_0() {
     has_no_finding || return
     has_kinds _photos 'complete complete complete' || return
     volume_has first --at 2027-01-01T16:44:40 || return
-    restored new || return
+    restore_onto new || return
     has_contents "$photos" third
 }
 
@@ -298,7 +298,7 @@ repository_of_0_4_0() {
     computer small 50m || return
     replace_node || return
     agent restore n1 || return
-    starts || return
+    start_node || return
     has_contents "$photos" second || return
     has_contents "$db" row || return
     [ "$(stat -c %s "$vm/file")" = $((100 << 20)) ] || return
@@ -314,7 +314,7 @@ repository_of_0_4_0() {
     has_kinds _photos 'complete complete complete' || return
     volume_has first --at 2027-01-03T02:25:54 || return
 
-    restored new || return
+    restore_onto new || return
     has_contents "$photos" third
 }
 
@@ -323,7 +323,7 @@ rollback() {
     local old=$RELEASES/${ROLLBACK_TO:-0.4.0}/node-agent
     configure || return
     night first || return
-    restored new || return
+    restore_onto new || return
     night second || return
 
     put "$photos" third || return
@@ -335,7 +335,7 @@ rollback() {
 
     night fourth || return
     has_no_finding || return
-    restored last || return
+    restore_onto last || return
     has_contents "$photos" fourth
 }
 
@@ -353,7 +353,7 @@ elsewhere() {
 has_one_line() {
     agent restore --volume default/photos || return
     has_contents "$photos" "$1" || return
-    restored last || return
+    restore_onto last || return
     has_contents "$photos" "$1"
 }
 
@@ -362,7 +362,7 @@ destination_that_was_away() {
     night first || return
     cp -r server/n1 server/older || return
     night second || return
-    restored new || return
+    restore_onto new || return
     night third || return
     night fourth || return
 
@@ -381,7 +381,7 @@ destination_that_stays_older() {
     configure || return
     night first || return
     cp -r server/n1 server/older || return
-    restored new || return
+    restore_onto new || return
     night second || return
     rm -r server/n1 || return
     mv server/older server/n1 || return
@@ -439,7 +439,7 @@ read_only_disk() {
     mount_disk "$root/run" || return
     mount -o remount,ro,bind "$root" || return
     says 'saved default/photos' agent backup now || return
-    restored new || return
+    restore_onto new || return
     has_contents "$photos" last
 }
 

@@ -68,7 +68,7 @@ backups_of_an_earlier_computer() {
     configure || return
     former=$(node_id) || return
     night former || return
-    restored successor || return
+    restore_onto successor || return
     night present || return
 
     read_guide reference/backup 'Which backups stay'
@@ -84,7 +84,7 @@ backups_of_an_earlier_computer() {
     typed=${typed/--dry-run/}
     attempt with_repository || return
     has_kinds _photos complete || return
-    restored last || return
+    restore_onto last || return
     has_contents "$photos" present
 }
 
@@ -143,7 +143,7 @@ new_password() {
     configure || return
     succeeds || return
     password=$old refuses 'wrong password' plain snapshots || return
-    restored new || return
+    restore_onto new || return
     has_contents "$photos" photo
 }
 
@@ -171,7 +171,7 @@ rehearsal_of_a_node() {
     to=$(mktemp -d -p "$work") || return
     cp -r server/n1 "$to" || return
 
-    restored spare || return
+    restore_onto spare || return
     has_contents "$photos" photo || return
     night rehearsed || return
     [ "$(files_of_the_server)" = "$before" ] || because 'the spare has written to the real repository'

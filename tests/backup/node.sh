@@ -71,8 +71,8 @@ kinds() {
 }
 
 has_kinds() { [ "$(kinds "$1")" = "$2" ] || because "$1 has the backups: $(kinds "$1")"; }
-# `described DIRECTORY` prints the type, mode, owner, time, link target and checksum of each file, for a comparison.
-described() {
+# `describe DIRECTORY` prints the type, mode, owner, time, link target and checksum of each file, for a comparison.
+describe() {
     (cd "$1" && find . -printf '%p %y %m %U:%G %T@ %l\n' -type f -exec md5sum {} + | sort)
 }
 
@@ -83,7 +83,7 @@ replace_node() {
     printf '%s\n' "backup: {to: '$to', password: '$password'}" 'discovery: {advertise: 10.0.0.1}' >"$root/etc/cluster-os/node.yaml"
 }
 # Simulates the start of a node after `restore`, by running the two commands that its units would.
-starts() { agent init && agent backup scheduled; }
+start_node() { agent init && agent backup scheduled; }
 
 # `put DIRECTORY TEXT` writes the file of that directory, and `has_contents DIRECTORY TEXT` checks it.
 put() { mkdir -p "$1" && echo "$2" >"$1/file"; }
@@ -103,12 +103,12 @@ computer() {
     mount --bind "computers/$1" "$root"
 }
 
-# `restored NAME [OPTION...]` makes a new computer the successor of n1.
-restored() {
+# `restore_onto NAME [OPTION...]` restores n1 onto the new computer NAME, and starts the node there.
+restore_onto() {
     computer "$1" || return
     replace_node || return
     agent restore n1 "${@:2}" || return
-    starts
+    start_node
 }
 
 mount_disk() { mkdir -p "$1" && mount -t tmpfs -o "size=${2:-1g}" none "$1"; }

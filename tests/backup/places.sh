@@ -16,14 +16,14 @@ new_node() {
     rm -rf "$root" || return
     mkdir -p "$photos" || return
     head -c 1M /dev/urandom >"$photos/a.jpg" || return
-    described "$photos" >photos.txt
+    describe "$photos" >photos.txt
 }
 
 restores_a_deletion() {
     succeeds || return
     rm "$photos/a.jpg" || return
     agent restore --volume default/photos || return
-    described "$photos" | diff photos.txt -
+    describe "$photos" | diff photos.txt -
 }
 
 await_port() { within "$generous" bash -c ": </dev/tcp/127.0.0.1/$1" 2>/dev/null; }
@@ -62,8 +62,8 @@ sftp() {
     replace_node || return
     authorize || return
     agent restore n1 || return
-    starts || return
-    described "$photos" | diff photos.txt - || return
+    start_node || return
+    describe "$photos" | diff photos.txt - || return
     succeeds
 }
 

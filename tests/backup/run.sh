@@ -12,7 +12,7 @@ first() {
     ln -s album "$photos/link" || return
     chown -R 1000:1001 "$photos" || return
     chmod 2777 "$photos" || return
-    described "$photos" >photos.txt || return
+    describe "$photos" >photos.txt || return
     CLUSTER_AUTH_KEY=$key NODE_NAME=n1 NODE_ADVERTISE=10.0.0.1 agent init || return
     says 'no backup of its volumes (default/photos); have the host save' findings || return
     has_finding 'no backup of its volumes' agent backup status --json || return
@@ -27,7 +27,7 @@ restores_a_deletion() {
     rm -r "$photos/album" || return
     echo new >"$photos/new" || return
     says 'from the complete backup' agent restore --volume default/photos || return
-    described "$photos" | diff photos.txt - || return
+    describe "$photos" | diff photos.txt - || return
     grep -x new "$storage"/.set-aside/*/new
 }
 
@@ -40,7 +40,7 @@ restores_twice() {
     done
     # The restore then appends a `+` to the name, and its message shows that name.
     says '+; remove them when all is well' agent restore --volume default/photos || return
-    described "$photos" | diff photos.txt -
+    describe "$photos" | diff photos.txt -
 }
 
 wrong_password() {
@@ -71,7 +71,7 @@ shows_no_secret() {
 
 plain_restic_restores() {
     plain restore latest --path "$photos" --tag complete --target plain || return
-    described "plain$photos" | diff photos.txt - || return
+    describe "plain$photos" | diff photos.txt - || return
     says "$key" plain dump latest --path "$root/var/lib/cluster-os/backup/settings" \
         "$root/var/lib/cluster-os/backup/settings/node.yaml"
 }
@@ -172,6 +172,8 @@ retention() {
     configure '  keep_daily: 1' '  keep_weekly: 0' '  keep_monthly: 0' || return
     agent backup now || return
     agent backup now || return
+    # What stays: the backup of the earlier identity, since a node removes only its own; the last of the three, which
+    # no empty backup displaces; and both new ones, which are recent.
     has_kinds _old 'complete complete empty empty' || return
     says 2020-12-29 agent restore --volume default/old || return
     rm -r "$old" || return
@@ -184,12 +186,12 @@ reinstall() {
     mkdir -p "$storage/pvc-9_default_photos" || return
     succeeds || return
     agent restore --volume default/photos || return
-    described "$storage/pvc-9_default_photos" | diff photos.txt - || return
+    describe "$storage/pvc-9_default_photos" | diff photos.txt - || return
     mv "$storage/pvc-9_default_photos" "$photos" || return
     succeeds
 }
 
-has_photos() { described "$photos" | diff photos.txt -; }
+has_photos() { describe "$photos" | diff photos.txt -; }
 
 restores_a_lost_node() {
     mkdir -p "$root/var/kept/data" || return
@@ -202,7 +204,7 @@ restores_a_lost_node() {
     says 'there is no repository' agent restore n2 || return
     says 'default/photos: 1M, from the complete backup' agent restore n1 || return
 
-    starts || return
+    start_node || return
     has_photos || return
     has_no_finding || return
     [ "$(cat "$root"/var/kept/data/{lost,both} | xargs)" = 'saved present' ] || return
@@ -223,7 +225,7 @@ keeps_a_surviving_volume() {
     mkdir -p "$photos" || return
     echo newer >"$photos/newer" || return
     restores_the_last || return
-    starts || return
+    start_node || return
     [ "$(ls "$photos")" = newer ] || return
     says 'default/photos: not restored' agent backup status || return
     agent restore --volume default/photos || return
@@ -257,6 +259,7 @@ interrupted_restore() {
     [ "$(md5sum <"$large/file")" = "$sum" ] || return
     has_photos || return
     has_no_finding || return
+    # This only frees the 300 MB. `cancelled_restore` restores the volume from its backup.
     truncate -s 1 "$large/file"
 }
 
@@ -297,6 +300,7 @@ damaged_repository() {
     local file
     cp -a server/n1/data data || return
     for file in server/n1/data/*/*; do truncate -s -1 "$file"; done
+    # Without the time of the last check, the next run checks the repository at once.
     rm "$root/var/lib/cluster-os/backup.json"
     refuses 'the check has failed' agent backup now || return
     says "run 'restic check --read-data'" agent backup status || return

@@ -110,6 +110,7 @@ pub struct Calendar {
     pub end: u64,
     pub is_storm: bool,
     pub size: usize,
+    /// The numbers of the servers. They are consecutive, and wrap around at `size`.
     pub servers: Vec<usize>,
     /// The agent whose certificate no restart renews, and when that expires.
     pub stuck_certificate: Option<(usize, u64)>,
@@ -125,6 +126,7 @@ pub struct Calendar {
     window_offset: u64,
     /// The times of the outages.
     troubled: Vec<Range<u64>>,
+    /// The source of all draws: `rng.below` draws a `usize`, and [`Calendar::below`] a `u64`.
     rng: SplitMix64,
 }
 
@@ -138,6 +140,7 @@ impl Calendar {
     /// A window each Sunday, and no incident.
     pub fn weekly(seed: u64, (size, servers): Shape) -> Calendar {
         // The names decide which machines read the channel, so the seed decides which names the servers have.
+        // The remainder of this division chooses the shape of a small year; the quotient is independent of it.
         let first = seed as usize / SMALL.len() % size;
         Calendar {
             incidents: Vec::new(),
@@ -173,7 +176,8 @@ impl Calendar {
     pub fn year(seed: u64, shape: Shape) -> Calendar {
         let mut calendar = Calendar::weekly(seed, shape).with_releases(WEEKS);
         if calendar.size >= 3 {
-            calendar.latecomer = Some((calendar.servers[0] + 1) % calendar.size);
+            // The second server, or else the first agent.
+            calendar.latecomer = Some(calendar.after_first_server(1));
         }
         // One machine misses the owner's last edits and three releases, and returns weeks later.
         let absent = Outage::Power(set_of(&[calendar.rng.below(calendar.size)]));
@@ -197,7 +201,7 @@ impl Calendar {
         }
         let expiry = START + 200 * DAY + calendar.below(150 * 24) * HOUR;
         if shape == LARGE {
-            let first_agent = (calendar.servers[0] + 3) % MACHINES;
+            let first_agent = calendar.after_first_server(calendar.servers.len());
             calendar.stuck_certificate = Some((first_agent, expiry));
         }
 
@@ -205,13 +209,14 @@ impl Calendar {
             let time = calendar.next_calm(START + month * 30 * DAY);
             calendar.add_blocked_port(time);
 
-            let time = calendar.random_window_time(month * 5 - 2);
+            // Every fifth week from week 3 to week 48, so that the last edits precede the calm periods.
+            let time = calendar.random_window_time(3 + 5 * (month - 1));
             calendar.add_edit(time, &WRONG_EDITS);
             calendar.add_edit(time + 2 * DAY, &GOOD_EDITS);
         }
         if calendar.size >= 3 && calendar.servers.len() < calendar.size {
-            let sleeper = (calendar.servers[0] + calendar.size - 1) % calendar.size;
-            calendar.add_sleeper(sleeper, WEEKS - CALM_PERIODS..WEEKS + LAST_PERIODS);
+            let last_agent = calendar.after_first_server(calendar.size - 1);
+            calendar.add_sleeper(last_agent, WEEKS - CALM_PERIODS..WEEKS + LAST_PERIODS);
         }
 
         let muted = calendar.next_calm(START + 40 * DAY);
@@ -304,6 +309,12 @@ impl Calendar {
         self.incidents.insert(position, (time, incident));
     }
 
+    /// The machine that comes `steps` after the first server. The other servers come first, and then the agents.
+    fn after_first_server(&self, steps: usize) -> usize {
+        (self.servers[0] + steps) % self.size
+    }
+
+    /// Like [`Rng::below`], for a `u64`.
     fn below(&mut self, limit: u64) -> u64 {
         self.rng.next() % limit
     }
@@ -406,7 +417,8 @@ impl Calendar {
     }
 
     fn add_full_disk(&mut self, span: Range<u64>, muted: Range<u64>) {
-        let at = (self.servers[0] + 3) % self.size;
+        // In a large cluster this is the first agent. In a small one the count wraps around.
+        let at = self.after_first_server(3);
         self.add_defect(span, at, Defect::FullDisk);
         self.incidents.extend([(muted.start, Incident::Mute(at, true)), (muted.end, Incident::Mute(at, false))]);
     }
