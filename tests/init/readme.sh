@@ -35,7 +35,7 @@ example() {
     ' "$readme"
 }
 
-for number in 1 2 3 4 5 6 7 8 9; do
+for ((number = 1; ; number++)); do
     rm -f want text
     example "$number"
     [ -e want ] || break
