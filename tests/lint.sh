@@ -17,8 +17,9 @@ require_component() { cargo "$2" --version >/dev/null 2>&1 || rustup component a
 
 format() {
     require_component rustfmt fmt || return
-    cargo fmt --check
-    cargo fmt --check --manifest-path "$fuzzer"
+    cargo fmt --check -- --color never || because 'the format differs; run: cargo fmt' || return
+    cargo fmt --check --manifest-path "$fuzzer" -- --color never ||
+        because "the format differs; run: cargo fmt --manifest-path $fuzzer"
 }
 
 shell_scripts() {

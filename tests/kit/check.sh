@@ -20,8 +20,8 @@ first_directory=$PWD
 
 # `check NAME FUNCTION [ARG...]` runs FUNCTION, counts the result, and prints `ok NAME (seconds)` or `not ok NAME: why`.
 #
-# The check also fails if a line fails outside of a condition, in any function or subshell. Where that is expected, write
-# `|| true` or `|| status=$?`. Such a line does not end its function.
+# The check also fails if a line fails outside of a condition, also in a helper or a subshell. Where that is expected,
+# write `|| true` or `|| status=$?`. Such a line does not end its function.
 check() {
     local name=$1 began=$EPOCHREALTIME check_status
     # What an earlier check has left in the background goes on writing to the file of that check.
@@ -33,7 +33,10 @@ check() {
     : >"$checks/timeouts"
     : >"$failed_lines"
 
+    # tests/run.sh reads this file if the script ends inside of the check, by a timeout or an unset variable.
+    echo "$checks $name" 2>/dev/null >"${RUNNING_CHECK:-/dev/null}" || true
     run_traced "$@" >"$checks/output" 2>&1
+    true 2>/dev/null >"${RUNNING_CHECK:-/dev/null}" || true
 
     if [ "$check_status" != 0 ]; then
         failed=$((failed + 1))
@@ -41,7 +44,7 @@ check() {
     elif [ -s "$failed_lines" ]; then
         failed_midway=$((failed_midway + 1))
         printf 'not ok %s: a line has failed, and the check went on\n' "$name"
-        { quote_lines failed <"$failed_lines" && tail -n 40 "$checks/output"; } | sed 's/^/    /'
+        explain_failed_lines | sed 's/^/    /' || true
     else
         local tenths=$(((${EPOCHREALTIME/./} - ${began/./}) / 100000))
         passed=$((passed + 1))
@@ -63,7 +66,7 @@ run_traced() {
     # run the trap of ERR for it.
     local -A frame_command=() frame_place=() frame_has_failed=() function_text=()
     # shellcheck disable=SC2016 # bash expands it for each command
-    local PS4='+${#FUNCNAME[@]} ${BASH_SOURCE[0]:-}:$LINENO: '
+    local PS4='+${#FUNCNAME[@]} $BASHPID ${BASH_SOURCE[0]:-}:$LINENO: '
     # What an earlier check has left in the background goes on writing to the old file.
     rm -f "$checks/trace"
     exec {trace_descriptor}>>"$checks/trace"
@@ -96,10 +99,10 @@ note_command() {
     [[ $BASH_COMMAND != "$latest_command" && $BASH_COMMAND != '( '* ]] || return 0
     latest_command=$BASH_COMMAND
 
-    if [[ $1 != 0 && ${BASH_SOURCE[1]} != "${BASH_SOURCE[0]}" ]] && ! reads_status "$BASH_COMMAND"; then
-        if [ -n "${frame_has_failed[$frame]:-}" ] || is_statement "${frame_command[$frame]:-}" "${FUNCNAME[1]}"; then
-            echo "${frame_place[$frame]}" >>"$failed_lines"
-        fi
+    # 141 is the status after SIGPIPE: the reader of a pipe has seen enough.
+    if [[ ($1 != 0 || -n ${frame_has_failed[$frame]:-}) && $1 != 141 && ${BASH_SOURCE[1]} != "${BASH_SOURCE[0]}" ]] &&
+        has_failed_unnoticed "$frame" "${FUNCNAME[1]}"; then
+        echo "${frame_place[$frame]}" >>"$failed_lines"
     fi
 
     frame_command[$frame]=$BASH_COMMAND
@@ -109,64 +112,100 @@ note_command() {
     frame_has_failed[$callee]=''
 }
 
-reads_status() { [[ $1 == return || $1 == exit || $1 == *'$?'* || $1 == *PIPESTATUS* ]]; }
+# `has_failed_unnoticed FRAME FUNCTION` succeeds unless that frame's last command was a condition, or its next one reads
+# the status.
+has_failed_unnoticed() {
+    [[ $BASH_COMMAND != @(return|exit|*'$?'*|*PIPESTATUS*) ]] || return 1
+    [ -n "${frame_has_failed[$1]:-}" ] || is_statement "${frame_command[$1]:-}" "$2"
+}
 
 # `is_statement COMMAND FUNCTION` succeeds if COMMAND ends a statement of FUNCTION, and is no condition there.
 #
 # Bash runs no trap of ERR in a function that is itself called as a condition, as in `helper || return`, so the text has
-# to decide. `declare -f` prints each statement on one line, with the commands as BASH_COMMAND has them.
+# to decide. `declare -f` prints each statement on one line, with the commands as BASH_COMMAND has them. In a doubtful
+# case this fails: for a command that the function also has as a condition, and for the last one of a `case` arm.
 is_statement() {
-    local text
-    [ -n "$1" ] || return 1
-    text=${function_text[$2]:=$(declare -f "$2")}
-    [[ $text == *" $1;"$'\n'* && $text != *" $1 "[\|\&]* && $text != *" $1; "* ]] || return 1
-    # The status may be that of a loop or a subshell, as in `done || true`.
-    [[ $(grep -E '^ *(done|fi|esac|\})| \) \|\| ' <<<"$text") != *" || $BASH_COMMAND"* ]]
+    local text next_line
+    # The head of a `for` or a `case` leaves the status as it was.
+    [[ -n $1 && $1 != 'for '* && $1 != 'case '* ]] || return 1
+    text=${function_text[$2]:=$(declare -f "$2" | sed 's/;$//')}
+    [[ $text == *" $1"$'\n'* && $text != *" $1 "[\|\&]* && $text != *" $1; "* ]] || return 1
+
+    # The status may be that of a subshell which follows, or be read as in `done || true`.
+    while [[ $text == *" $1"$'\n'* ]]; do
+        text=${text#*" $1"$'\n'}
+        read -r next_line <<<"$text"
+        [[ $next_line != @(?(if |! )'('|';;'|@(done|fi|\})*@('||'|'&&'|'; '))* ]] || return 1
+    done
 }
 
-# Prints the commands of the last check, without those of this file. Each begins with its call depth, its file and its
-# line. The commands of a trap have the line 1, and are left out too.
+# Prints the commands of the last check, without those of this file. Each begins with its call depth, its pid, its file
+# and its line. The commands of a trap have the line 1, and are left out too.
 traced_commands() {
-    grep -aE '^\++[0-9]+ [^ ]*:([2-9]|[0-9]{2,}): ' "$checks/trace" | grep -avF -e " ${BASH_SOURCE[0]}:" -e ': note_error ' -e ': note_command '
+    grep -aE '^\++[0-9]+ [0-9]+ [^ ]*:([2-9]|[0-9]{2,}): ' "$checks/trace" |
+        grep -avF -e " ${BASH_SOURCE[0]}:" -e ': note_error ' -e ': note_command '
 }
 
-# Prints the FILE:LINE that has called `check`, and then those of the calls in which the check has ended.
+# Shortens the lines of traced_commands for a reader.
+show_commands() { sed -E 's,^\++[0-9]+ [0-9]+ ([^ ]*/)?,+ ,' | cut -c 1-300; }
+
+# `final_places PID` prints the FILE:LINE that has called `check`, and then those of the calls in which the check has
+# ended. They are of the process PID, and of a subshell that its last line has started. Background jobs are older.
 final_places() {
     local index=0
     while [ "${BASH_SOURCE[index + 1]}" = "${BASH_SOURCE[0]}" ]; do index=$((index + 1)); done
     echo "${BASH_SOURCE[index + 1]}:${BASH_LINENO[index]}"
 
-    # A new line of a function ends the calls of its former line.
-    traced_commands | awk '
-        { depth = $1; sub(/^\++/, "", depth); depth += 0; sub(/:$/, "", $2) }
-        place[depth] != $2 { for (deeper = depth + 1; deeper <= deepest; deeper++) delete place[deeper] }
-        { place[depth] = $2; deepest = depth > deepest ? depth : deepest }
-        END { for (depth = 1; depth <= deepest; depth++) if (place[depth] != "") print place[depth] }'
+    traced_commands | awk -v main="$1" '
+        { depth = $1; sub(/^\++/, "", depth); depth += 0; pid = $2; sub(/:$/, "", $3) }
+        pid == main { subshell = "" }
+        pid != main && subshell == "" && !(pid in seen) { subshell = pid }
+        # A new line of a function ends the calls of its former line.
+        place[pid, depth] != $3 { for (deeper = depth + 1; deeper <= deepest; deeper++) delete place[pid, deeper] }
+        { seen[pid]; place[pid, depth] = $3; deepest = depth > deepest ? depth : deepest }
+        END {
+            for (depth = 1; depth <= deepest; depth++) if (place[main, depth] != "") print place[main, depth]
+            for (depth = 1; depth <= deepest; depth++) if (place[subshell, depth] != "") print place[subshell, depth]
+        }'
 }
 
 # `explain_failure NAME` prints the reason, the lines at which the check has ended, its last output and its last commands.
-# The reason is the text that was passed to `because`, or the last line of the output, or the wait that has timed out.
+# The reason is the text that was passed to `because`, or else what came last: a line of output, or a timeout.
 explain_failure() {
-    local reason
-    reason=${why:-$(cat "$checks"/{timeouts,output} | tail -n 1)}
+    local check_pid=$BASHPID latest=$checks/output reason
+    if [ -s "$checks/timeouts" ] && [ ! "$checks/output" -nt "$checks/timeouts" ]; then
+        latest=$checks/timeouts
+    fi
+    reason=${why:-$(tail -n 1 "$latest")}
 
     printf 'not ok %s: %s\n' "$1" "${reason:-it has ended with status $check_status}"
     {
-        final_places | quote_lines 'ended at'
-        quote_lines failed <"$failed_lines"
-        tail -n 1 "$checks/timeouts" | cut -c 1-300
-        tail -n 40 "$checks/output"
-        traced_commands | tail -n 12 | sed -E 's,^\++[0-9]+ ([^ ]*/)?,+ ,' | cut -c 1-300
+        final_places "$check_pid" | quote_lines 'ended at'
+        explain_failed_lines
+        traced_commands | tail -n 12 | show_commands
     } | sed 's/^/    /' || true
+}
+
+# Prints each line that has failed midway with the values that it had last, and then the last timeout and output.
+explain_failed_lines() {
+    local place
+    first_ten <"$failed_lines" | while read -r place; do
+        quote_lines failed <<<"$place"
+        traced_commands | grep -aF " $place: " | tail -n 2 | show_commands
+    done
+    tail -n 1 "$checks/timeouts" | cut -c 1-300
+    tail -n 40 "$checks/output"
 }
 
 # `quote_lines LABEL` reads lines FILE:LINE, and prints the first ten different ones, each with its text.
 quote_lines() {
     local place
-    awk '!seen[$0]++ && ++count <= 10' | while read -r place; do
+    first_ten | while read -r place; do
         echo "$1 $place: $(env -C "$first_directory" sed -n "${place##*:}s/^ *//p" "${place%:*}" 2>/dev/null)"
     done
 }
+
+first_ten() { awk '!seen[$0]++ && ++count <= 10'; }
 
 # `skip NAME REASON` reports a skipped check. With NEED=all, it counts as a failure.
 skip() {

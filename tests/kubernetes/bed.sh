@@ -144,7 +144,8 @@ bed_down() {
 # kubectl costs CPU time.
 eventually() {
     local end=$((SECONDS + $1))
-    until "${@:2}"; do
+    # Inside of a check, the lines of a failed attempt must not count as failed ones.
+    until ${failed_lines:+watch_attempt} "${@:2}"; do
         [ "$SECONDS" -lt "$end" ] || return 1
         sleep 1
     done

@@ -117,7 +117,7 @@ kube() {
 # because each start of kubectl takes CPU time from the servers.
 await() {
     local end=$((SECONDS + $1)) said
-    until said=$("${@:2}" 2>&1); do
+    until said=$(watch_attempt "${@:2}" 2>&1); do
         [ "$SECONDS" -lt "$end" ] || because "${*:2}, for $1 s: $(paste -sd ';' <<<"$said" | tr -s ' ')" || return
         sleep 3
     done

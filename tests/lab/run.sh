@@ -2,7 +2,7 @@
 # Tests a cluster of the real programs, in the lab of images/lab.sh. It needs root.
 #
 #   tests/lab/run.sh               LAB_BIN names prebuilt programs; without it, cargo builds debug ones
-#   CHECKS='kill*' tests/lab/run.sh    only the checks whose name matches
+#   CHECKS='@(up|kill*)'           only the checks whose name matches; most need `up`
 #   LAB_KEEP=1                     reuse the lab of an earlier run, and do not remove it on exit
 #   LAB_NIGHTLY=1                  also test a mesh of 20 nodes
 #

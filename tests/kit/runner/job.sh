@@ -68,8 +68,8 @@ execute() {
     if is_among api-server "${builds[$1]}"; then export API_SERVER=$built/debug/examples/api-server; fi
     if is_among last-release "${builds[$1]}"; then export RELEASES=$target/releases/dev; fi
     if is_among releases "${builds[$1]}"; then export RELEASES=$target/releases/release; fi
-    export SEEN_FINDINGS=$logs/$1.findings
-    rm -f "$SEEN_FINDINGS"
+    export SEEN_FINDINGS=$logs/$1.findings RUNNING_CHECK=$logs/$1.check
+    rm -f "$SEEN_FINDINGS" "$RUNNING_CHECK"
     is_among "${load[$1]}" build alone || export RUSTC_WRAPPER=$PWD/tests/kit/runner/no-compiler
 
     # With autogroups, the kernel uses the niceness of the session, and not that of the process.

@@ -92,6 +92,20 @@ end_groups() {
 # `has_processes PGID` succeeds if the group has a process that is no zombie.
 has_processes() { kill -0 -- "-$1" 2>/dev/null && grep -qsE "\) [^Z] [0-9]+ $1 " /proc/[0-9]*/stat; }
 
+# `explain_unfinished_check FILE` prints the last output and the last command of a shell check that has not returned.
+# tests/kit/check.sh has written its directory and its name to FILE.
+explain_unfinished_check() {
+    local directory name
+    [ -s "$1" ] || return 0
+    read -r directory name <"$1"
+
+    echo "not ok $name: the script has ended inside of this check"
+    {
+        tail -n 20 "$directory/output"
+        grep -aE '^\++[0-9]+ [0-9]+ ' "$directory/trace" | grep -avE 'kit/check.sh:|: note_(command|error) ' | tail -n 3 | cut -d ' ' -f 3-
+    } 2>/dev/null | cut -c 1-300 | sed 's/^/    /'
+}
+
 # `finish JOB STATUS` reports and records a job that has ended.
 finish() {
     local out=$logs/$1.out took=$((SECONDS - ${began[$1]})) verdict=ok passed failed skipped cpu kind
@@ -112,6 +126,7 @@ finish() {
         *) echo "not ok: exit status $2 after $passed tests" ;;
         esac >>"$out"
     fi
+    explain_unfinished_check "$logs/$1.check" >>"$out"
     if [ "${NEED:-}" = all ] && [ "$skipped" != 0 ]; then
         echo "not ok: $skipped skipped although NEED=all" >>"$out"
         failed=$((failed + skipped)) skipped=0

@@ -198,10 +198,10 @@ has_line() { grep -qF -- "$1" "$checks/said" || because "no line has: $1"; }
 
 quiet_timeout() {
     # shellcheck disable=SC2016 # the script expands it
-    script 'is_up() { [ "$(echo starting)" = up ]; }' 'subject() {' '    within 1 is_up || return' '}'
+    script 'is_up() { [ "$(echo starting)" = up ]; }' 'subject() {' '    echo all is well; within 1 is_up || return' '}'
 
     has_line 'not ok name: not within 1 s: is_up'
-    has_line 'script.sh:4: within 1 is_up || return'
+    has_line 'script.sh:4: echo all is well; within 1 is_up || return'
     has_line "'[' starting = up ']'"
 }
 
@@ -211,6 +211,7 @@ failed_line() {
 
     has_line 'script.sh:3: grep -q word /dev/null'
     has_line 'script.sh:9: fails'
+    has_line '+ script.sh:3: grep -q word /dev/null'
     has_line '0 passed, 1 failed'
 }
 
@@ -234,6 +235,28 @@ places() {
     has_line 'script.sh:3: false'
 }
 
+# The background job runs its last line after that of the check.
+background_job() {
+    script "mkfifo $checks/turn" "job() { : <$checks/turn" '    true; }' "waits() { : >$checks/turn; wait; false; }" \
+        'subject() {' '    job &' '    waits' '}'
+
+    has_line 'ended at '"$checks/script.sh:8: waits"
+    has_line 'ended at '"$checks/script.sh:5: waits()"
+}
+
+unfinished_check() {
+    # shellcheck disable=SC2016 # the script expands it
+    printf '%s\n' "set -u; . '$repo/tests/kit/check.sh'" 'typo() { echo "$unset"; }' 'hangs() { sleep 600; }' \
+        'check "$1" "$1"' summary >"$checks/script.sh"
+    table "typo quick 1 1 - bash $checks/script.sh typo" "hangs quick 1 1 - bash $checks/script.sh hangs"
+
+    TMPDIR=$checks JOB_LIMIT=10 ends 1 '0 passed, 2 failed'
+
+    has_line 'not ok typo: the script has ended inside of this check'
+    has_line 'script.sh: line 2: unset: unbound variable'
+    has_line 'script.sh:3: sleep 600'
+}
+
 expected_failures() {
     local call
     for call in expected 'expected || return'; do
@@ -242,7 +265,8 @@ expected_failures() {
             'second_try() { [ -n "$tried" ]; tried=x$tried; [ "$tried" = xx ]; }' \
             'expected() {' '    false || true' '    ! nested' '    if false; then return 1; fi' \
             '    [ "$(grep -c word /dev/null)" = 0 ]' '    [ -z "$(nested)" ]' '    false' '    [ $? = 1 ]' \
-            '    for _ in 1; do false; done || echo expected' '    within 60 second_try' '}' "subject() { $call; }"
+            '    for _ in 1; do false; done || echo expected' '    false && return' '    for _ in 1; do true; done' \
+            '    true' '    (false) 2>/dev/null || echo expected' '    within 60 second_try' '}' "subject() { $call; }"
 
         has_line '1 passed, 0 failed'
     done
@@ -269,5 +293,7 @@ check a-timeout-names-its-line-and-what-was-seen quiet_timeout
 check a-failed-line-fails-its-check failed_line
 check so-does-one-in-a-helper-or-subshell hidden_lines
 check a-failure-names-each-call places
+check a-background-job-does-not-hide-the-calls background_job
+check a-check-that-does-not-return-is-named unfinished_check
 check a-failure-in-a-condition-does-not expected_failures
 summary
