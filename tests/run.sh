@@ -174,7 +174,7 @@ for word in "${@:-quick}"; do
     done
 done
 
-# The job `unit` belongs to every subject, and runs only the tests of those that were named.
+# The job `unit` belongs to several subjects, and runs only the tests of those that were named.
 export SUBJECTS=$words
 for word in "${@:-quick}"; do
     is_subject "$word" || SUBJECTS=''

@@ -27,9 +27,9 @@ subject_of() {
     case $1 in
     src/cluster-node/k3s*) echo kubernetes ;;
     src/cluster-node/* | tests/node/*) echo node ;;
-    src/init/* | tests/init/*) echo init ;;
+    # Most properties are those of the init, and they need the debug build, which no job of `sim` does.
+    src/init/* | tests/init/* | tests/sim/properties/*) echo init ;;
     src/machine/* | tests/machine/*) echo machine ;;
-    tests/sim/*) echo sim ;;
     *) echo lint ;;
     esac
 }
