@@ -67,7 +67,7 @@ power_cut() {
     appliance stop || return
     rm "$run/node0/pid" || return
     cp --sparse=always "$run/disks/node2.img" "$run/disks/node1.second" || return
-    # This unit replaces k3s, and records the state of the upgrade when it starts.
+    # Set-up for the later check `stays`: this unit replaces k3s, and records the state of the upgrade when it starts.
     mcopy -i "$run/disks/node1.img@@513M" - ::units.d/k3s.toml <<'TOML' || return
 [unit.k3s]
 exec = ["sh", "-c", "cp /run/appliance/status.json /run/k3s-saw; exec sleep 1d"]
@@ -144,7 +144,8 @@ refusals() {
 all() {
     local said
     appliance exec 2 wget -q -O /var/good "$url" || return
-    # A URL with a password is not passed on, so node2 serves its download to the others. The server ignores it.
+    # The password is added on purpose: node2 does not pass such a URL on, and serves its own download to the others.
+    # The web server ignores the password.
     said=$(appliance exec 2 node-agent upgrade "${url/10./me:secret@10.}" --all) || true
     [[ $said == *"node1: has $good already"*"node3: it runs $good, and is healthy"*"node2: $good is installed; this machine restarts now"* ]] ||
         because "the command does not upgrade the others: $said" || return

@@ -16,7 +16,8 @@ pub const MIN_MTU: u32 = 1280;
 /// The label that is hashed before the node id, for the host part.
 const HOST_LABEL: &str = "clusteros-init mesh ula host 1\0";
 
-/// The address of `id` in [`network`]: its last 64 bits are the first 64 bits of the SHA-256 of the id.
+/// The address of `id` in [`network`]: its last 64 bits are the first 64 bits of the SHA-256 of `HOST_LABEL` followed
+/// by the id.
 pub fn address(id: &NodeId, subnet: Subnet) -> Ipv6Addr {
     Ipv6Addr::from_bits(network(subnet).to_bits() | u128::from(hash64(HOST_LABEL, id.as_str())))
 }

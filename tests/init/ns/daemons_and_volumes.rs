@@ -15,13 +15,18 @@ use kit::{Plan, SOON, wait_until};
 /// The table of a daemon that replaces itself at USR2, as php-fpm does. The shell command `before` runs in the new
 /// process, before it writes its pid. `after` runs in the old process, after it has started the new one.
 ///
-/// In the script, `$0` is the script's own text, and `$1` is the pid of the old process, if there is one. In the unit
-/// `killer`, the new process kills the old one.
+/// In the script, `$0` is the script's own text, and `$1` is the pid of the old process, if there is one.
 pub fn daemon(name: &str, before: &str, after: &str, keys: &str) -> String {
-    let script = format!(
-        "trap 'setsid sh -c \"$0\" \"$0\" $$ & {after}' USR2; [ -z \"$1\" ] || {before}; \
-         echo $$ >@/{name}.pid; [ -z \"$1\" ] || [ {name} != killer ] || kill -KILL $1; while :; do sleep 0.05; done"
-    );
+    let steps = [
+        // At USR2, starts the script again in a new session, and passes it the pid of this process.
+        format!("trap 'setsid sh -c \"$0\" \"$0\" $$ & {after}' USR2"),
+        format!("[ -z \"$1\" ] || {before}"),
+        format!("echo $$ >@/{name}.pid"),
+        // Only in the unit `killer`, the new process kills the old one.
+        format!("[ -z \"$1\" ] || [ {name} != killer ] || kill -KILL $1"),
+        "while :; do sleep 0.05; done".to_owned(),
+    ];
+    let script = steps.join("; ");
     let exec = ["sh", "-c", "setsid sh -c \"$0\" \"$0\" &", &script];
     format!("[unit.{name}]\nexec = {exec:?}\npid-file = \"@/{name}.pid\"\nreload-signal = \"USR2\"\n{keys}\n")
 }
@@ -82,10 +87,14 @@ fn a_program_in_the_foreground_is_followed_by_its_pid_file() {
         format!("[unit.{name}]\nexec = {exec:?}\npid-file = \"@/{name}.pid\"\nkill = \"{kill}\"\n")
     };
     let table = [
+        // Not followed: the script waits for a child that the pid file does not name.
         unit("launcher", "sleep 1000 & (echo $! >@/$0.pid; exec sleep 1000); exit", "cgroup"),
+        // Followed, with either `kill`: the pid file names the unit's own process.
         unit("plain", program, "cgroup"),
         unit("alone", program, "main"),
+        // Followed: the script counts as a wrapper, because its command line has the word `foreground`.
         unit("wrapped", "sh -c \"$1\" $0 -DFOREGROUND; exit", "group"),
+        // Not followed: without that word, the same script might only be checking a daemon.
         unit("checking", "sh -c \"$1\" $0; exit", "group"),
     ];
     let stale = "sh -c 'for unit in plain alone wrapped; do echo 1 >@/$unit.pid; done; exec \"$@\"' sh {}";
@@ -101,8 +110,7 @@ fn a_program_in_the_foreground_is_followed_by_its_pid_file() {
         assert!(!kit::lives(second), "{name}");
     }
 
-    // These two units stay in `starting`, although their pid files name a process. That process is not the program
-    // itself, and the program's command line lacks the word `foreground`, so it does not count as a wrapper.
+    // The units that are not followed stay in `starting`, although their pid files name a process.
     node.wait_state("launcher", "starting");
     node.wait_state("checking", "starting");
 

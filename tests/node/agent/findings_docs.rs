@@ -23,7 +23,7 @@ fn the_page_is_current() {
 }
 
 #[test]
-fn the_examples_ignore_findings_that_exist() {
+fn the_examples_of_k3s_ignore_name_only_known_findings() {
     assert!(examples(PAGE).next().is_some());
     for example in examples(PAGE) {
         let file = NodeYaml::parse(example.as_bytes());

@@ -75,9 +75,9 @@ impl Spread {
             _ => {}
         }
 
-        // While all nodes in use are Ready, remember the pods that exist, so that a later spread leaves them alone. The
-        // list is current at an outage: gossip loses a node long before Kubernetes does, which triggers one more round
-        // before any pod moves.
+        // While all nodes in use are Ready, remember the pods that exist, so that a later spread leaves them alone.
+        // Rounds are rare at rest, but one runs as soon as gossip loses a node. Kubernetes then still shows that node
+        // as Ready and has moved no pod, so that round records the pods from just before the outage.
         if matches!(self.phase, Phase::Done) && in_use.iter().all(|node| node.is_ready() && !is_drained(node)) {
             self.settled = view.pods.iter().map(|pod| pod.metadata.uid.clone()).collect();
         }
@@ -118,11 +118,13 @@ impl Spread {
             return if since_change < RETURN_TIMEOUT { Phase::Unconfirmed } else { Phase::Done };
         }
 
-        // With `targets` nodes, the crowded node keeps one pod in every `targets`. Those pods are sorted last, and pods
-        // are moved from the front. The API lists pods by name, so the node keeps its share of each Deployment.
-        let mut uids: Vec<_> = crowd.iter().map(|pod| pod.metadata.uid.clone()).enumerate().collect();
-        uids.sort_by_key(|(index, _)| index % targets == 0);
-        let newcomers = uids.into_iter().map(|(_, uid)| uid).filter(|uid| !self.settled.contains(uid));
+        // With `targets` nodes, the crowded node keeps one pod in every `targets`. The API lists pods by name, so the
+        // node keeps its share of each Deployment.
+        let (to_keep, to_move): (Vec<_>, Vec<_>) =
+            crowd.iter().enumerate().partition(|(index, _)| index % targets == 0);
+        // A settled pod never moves. For each one in `to_move`, a pod of `to_keep` moves instead.
+        let uids = to_move.into_iter().chain(to_keep).map(|(_, pod)| pod.metadata.uid.clone());
+        let newcomers = uids.filter(|uid| !self.settled.contains(uid));
         let fair_share = crowd.len().div_ceil(targets);
         Phase::Moving(newcomers.take(crowd.len() - fair_share).collect())
     }

@@ -81,6 +81,8 @@ pub fn read_settings(paths: &Paths, should_log: bool) -> (Settings, Vec<(std::ne
     };
 
     let loaded = file.and_then(|file| config_file::effective(paths, file)).map(|(file, _)| file.config);
+    // With the default settings a warning adds nothing: an unreadable file is logged above, and `bring_up` returns
+    // without using the networks of the cluster.
     let should_warn = should_log && settings != Settings::default();
     let config = if should_warn { config_file::or_warn(loaded) } else { loaded.ok() };
     (settings, firewall::cluster_networks(&config.unwrap_or_default()))

@@ -139,13 +139,13 @@ impl<T: DeserializeOwned + Serialize> JsonFile<T> {
         let path = self.path(paths);
         match self.read(paths).err().filter(is_damage) {
             Some(error) => damage(&path, &path, &format!("is damaged ({}): {}", reason(&error), self.loss)),
-            None => set_aside(&path, self.loss),
+            None => damaged_copy_finding(&path, self.loss),
         }
     }
 }
 
 /// The finding about the damaged copy of `path`, if there is one.
-pub(crate) fn set_aside(path: &Path, loss: &str) -> Option<Finding> {
+pub(crate) fn damaged_copy_finding(path: &Path, loss: &str) -> Option<Finding> {
     let copy = path.with_extension("damaged");
     if copy.symlink_metadata().is_err() {
         return None;

@@ -2,7 +2,7 @@
 
 use super::{advertised_name, alert_urls, backup, boots, local_node, node_restore};
 use crate::Paths;
-use crate::files::json::{JsonFile, set_aside};
+use crate::files::json::{JsonFile, damaged_copy_finding};
 use crate::machine::{shared_config, soak_state, upgrade_state};
 use cluster::alerts::smart::FailingDisks;
 use cluster::alerts::{journal, status};
@@ -84,7 +84,7 @@ pub fn findings(paths: &Paths) -> Vec<Finding> {
         boots::FILE.finding(paths),
         node_restore::FILE.finding(paths),
         local_node::ADDRESS_FILE.finding(paths),
-        set_aside(&paths.membership(), "the other members supply what was lost"),
+        damaged_copy_finding(&paths.membership(), "the other members supply what was lost"),
         shared_config::HISTORY.finding(paths),
         shared_config::unstored(paths),
         soak_state::FILE.finding(paths),

@@ -57,6 +57,34 @@ enum Writer {
     Offline,
 }
 
+/// The process that writes the document in `directory`. Fails if the document is not that of the node `target`.
+fn find_writer(target: &Target, directory: &Path, owner: Owner) -> Result<Writer, Error> {
+    if target.root.is_some() && target.pid.is_none() {
+        return Ok(Writer::Offline);
+    }
+
+    let elsewhere = |cause: String| {
+        Err(Error::new(UNAVAILABLE, format!("unable to use the status in {}: {cause}", directory.display())))
+    };
+    match (owner, target.pid) {
+        (Owner::Process(pid), _) | (Owner::Container(pid), Some(_)) => Ok(Writer::LockHolder(pid)),
+        (Owner::Container(pid), None) => {
+            elsewhere(format!("it is that of process {pid}, the PID 1 of a container; add --pid {pid}"))
+        }
+        (Owner::OtherNamespace, Some(pid)) => {
+            elsewhere(format!("process {pid} did not write it; has it a unit table?"))
+        }
+        (Owner::OtherNamespace, None) => {
+            let next =
+                "the one here has no unit table, or may not write to /run: then give its container one of its own";
+            elsewhere(format!("it is that of another container's PID 1; {next}"))
+        }
+        (Owner::Exited, _) if was_locked(directory) => Ok(Writer::Gone("the PID 1 that wrote the document has ended")),
+        (Owner::Unknown | Owner::Exited, Some(pid)) => Ok(Writer::Unverified(pid)),
+        (Owner::Unknown | Owner::Exited, None) => Ok(Writer::FromDocument),
+    }
+}
+
 /// The exit code for a failed access: 111 if the file or the process is missing, otherwise 1.
 fn exit_code(errno: Option<i32>) -> u8 {
     if matches!(errno, Some(libc::ENOENT | libc::ESRCH)) { UNAVAILABLE } else { FAILURE }
@@ -74,31 +102,7 @@ impl Document {
     /// Finds the document of the node `target`, and the process that writes it.
     pub fn open(target: &Target) -> Result<Document, Error> {
         let (directory, owner) = runtime_directory::find(target);
-        let elsewhere = |cause: String| {
-            Err(Error::new(UNAVAILABLE, format!("unable to use the status in {}: {cause}", directory.display())))
-        };
-
-        let writer = match (&target.root, target.pid, owner) {
-            (Some(_), None, _) => Writer::Offline,
-            (.., Owner::Process(pid)) => Writer::LockHolder(pid),
-            (_, Some(_), Owner::Container(pid)) => Writer::LockHolder(pid),
-            (.., Owner::Container(pid)) => {
-                return elsewhere(format!("it is that of process {pid}, the PID 1 of a container; add --pid {pid}"));
-            }
-            (_, Some(pid), Owner::OtherNamespace) => {
-                return elsewhere(format!("process {pid} did not write it; has it a unit table?"));
-            }
-            (.., Owner::OtherNamespace) => {
-                let next =
-                    "the one here has no unit table, or may not write to /run: then give its container one of its own";
-                return elsewhere(format!("it is that of another container's PID 1; {next}"));
-            }
-            (.., Owner::Exited) if was_locked(&directory) => {
-                Writer::Gone("the PID 1 that wrote the document has ended")
-            }
-            (_, Some(pid), Owner::Unknown | Owner::Exited) => Writer::Unverified(pid),
-            (None, None, Owner::Unknown | Owner::Exited) => Writer::FromDocument,
-        };
+        let writer = find_writer(target, &directory, owner)?;
 
         access(&directory, AccessFlags::R_OK).map_err(|errno| {
             let cause = errno_text(errno);

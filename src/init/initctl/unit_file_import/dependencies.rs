@@ -24,17 +24,18 @@ pub fn convert(file: &UnitFile, names: &[String], mut needs: Vec<String>, unit: 
             _ => ("wants", &mut wants),
         };
 
-        let mut absent = Vec::new();
+        // The services that only get a note: those that are not in the table or lack `After=`, and this unit itself.
+        let mut unconverted = Vec::new();
         let mut others = file.take_units(key);
         others.retain(|other| !covered.contains(other));
         for other in others {
             match other.strip_suffix(".service").map(unit_name) {
-                // A dependency also orders the start, so it requires `After=`. Without that key systemd starts both at
-                // once, and the other unit may even be ordered after this one.
+                // In a unit table, every dependency also orders the start. In systemd only `After=` does, and without
+                // it the other unit may even start after this one. So only a dependency with `After=` is converted.
                 Some(name) if names.contains(&name) && after.contains(&other) && name != unit.name => {
                     dependencies.push(name);
                 }
-                Some(name) => absent.push(name),
+                Some(name) => unconverted.push(name),
                 None => unit.leave_out(&format!("{key}={other}")),
             }
             if key != "After" && other.ends_with(".service") {
@@ -42,8 +43,8 @@ pub fn convert(file: &UnitFile, names: &[String], mut needs: Vec<String>, unit: 
             }
         }
 
-        if !absent.is_empty() {
-            unit.note(format!("{key}: if these units exist here, add {table_key} = {}", list(absent)));
+        if !unconverted.is_empty() {
+            unit.note(format!("{key}: if these units exist here, add {table_key} = {}", list(unconverted)));
         }
     }
 

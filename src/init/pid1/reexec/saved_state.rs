@@ -70,7 +70,7 @@ pub struct SavedNode {
     /// The signal of a sweep that is to be repeated.
     pub sweep_again: Option<Signal>,
     /// When each signal was last logged.
-    pub ignored: LogThrottle,
+    pub log_throttle: LogThrottle,
 }
 
 /// A process of a unit.
@@ -146,7 +146,7 @@ record! {
         swept: pairs "swept" "pid" "signal",
         stop_signalled: pairs "rest-asked" "pid" "started",
         sweep_again: defaulted "sweep-again",
-        ignored: flat,
+        log_throttle: flat,
     }
     Announced { ready: defaulted "announced-ready", stopping: defaulted "announced-stopping", }
     SavedProcess {
@@ -331,7 +331,7 @@ mod tests {
             swept: [(77, 15)].into(),
             stop_signalled: [(78, 4242)].into(),
             sweep_again: Some(Signal(libc::SIGKILL)),
-            ignored: LogThrottle([(12, Time::from_nanos(8))].into()),
+            log_throttle: LogThrottle([(12, Time::from_nanos(8))].into()),
         };
 
         let texts: FileTexts = vec![("/a".into(), "[unit.a]\n# \"é\"\n".into())];

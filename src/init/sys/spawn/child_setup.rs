@@ -18,6 +18,10 @@ use units::unit::table::attributes::{DeniedAttribute, Stage};
 /// A list of C strings with a null at the end.
 pub(crate) type CStringList = *const *const c_char;
 
+/// The value of `unshare_from` for a process that starts with its own copy of the descriptor table. No descriptor has
+/// this number, so the first step does nothing, and only the second one closes descriptors.
+const ALREADY_UNSHARED: RawFd = RawFd::MAX;
+
 /// The data that a new process reads until its exec.
 pub(crate) struct ChildSetup {
     /// The paths to try.
@@ -33,9 +37,9 @@ pub(crate) struct ChildSetup {
     pub(crate) attributes: Option<(*const ExecAttributes, *mut Scratch)>,
     /// Whether the kernel has created the process in its cgroup.
     pub(crate) is_in_cgroup: bool,
-    /// Set if PID 1 has many descriptors. The first step of the process is then to unshare the descriptor table,
-    /// without the descriptors from this number up. The number is `RawFd::MAX` if the process starts with its own copy
-    /// of the table.
+    /// Set if PID 1 has many descriptors. The process then drops them before its exec, in two steps. First it unshares
+    /// the descriptor table, without the descriptors from this number up (but see [`ALREADY_UNSHARED`]). Once its stdio
+    /// is in place, it closes the other descriptors that it does not need.
     pub(crate) unshare_from: Option<RawFd>,
 }
 
@@ -59,9 +63,10 @@ impl ChildSetup {
             is_in_cgroup: false,
             // Other new processes may be starting, and this process gets copies of their exec pipes. Those pipes do not
             // reach EOF until the copies are closed. So the process closes them early, because its exec may hang on a
-            // disk.
+            // disk. It cannot if it has descriptors to `keep`, which would be closed too. A `directory` is only set
+            // without a unit table, where PID 1 has few descriptors.
             unshare_from: (descriptor::are_separated() && program.keep.is_empty() && program.setup.directory.is_none())
-                .then_some(RawFd::MAX),
+                .then_some(ALREADY_UNSHARED),
         }
     }
 }
@@ -260,9 +265,9 @@ pub(crate) unsafe extern "C" fn child_main(child: *mut ChildSetup) -> ! {
         }
 
         if unshare_from.is_some() {
-            // Closes the descriptors of other processes that are starting at the same time: this process would keep
-            // their exec pipes open. Also closes descriptors of PID 1 that are not close-on-exec because PID 1 was
-            // about to execute another program.
+            // The second step of `unshare_from`. Closes the descriptors of other processes that are starting at the
+            // same time: this process would keep their exec pipes open. Also closes descriptors of PID 1 that are not
+            // close-on-exec because PID 1 was about to execute another program.
             // Above 2, only the exec pipe and the readiness descriptor stay open: the ranges around the two are closed.
             let needed = ready_fd.map_or(*report, |(source, _)| source);
             let low = needed.min(*report) as usize;

@@ -55,7 +55,8 @@ pub fn prepare(paths: &Paths, is_after_crash: bool) -> Result<(), Failure> {
         boot = boot.without_writes(status.in_memory.clone().unwrap_or_default());
     }
 
-    // After a crash, /var may be mounted already.
+    // `/init` presets `in_memory`, and this block clears it once /var is on the disk. So if it is `None` after a crash,
+    // the first attempt has mounted /var already.
     if !is_after_crash || status.in_memory.is_some() {
         let in_memory = match storage.run(|facts, result| boot.next(facts, result)) {
             Outcome::OnDisk => None,

@@ -65,6 +65,8 @@ pub struct Story<'a> {
 impl<'a> Story<'a> {
     /// Founds a second cluster of three, with the same first key or with another one.
     pub fn begin(scenario: &'a mut Scenario, first_key: FirstKey) -> Outcome<Story<'a>> {
+        // `keepers` are the initial nodes that are not stolen, here all of them. They form the first cluster. The list
+        // is emptied, because the scenario's checks assume that its nodes stay in one cluster.
         let first = Home { members: std::mem::take(&mut scenario.keepers), ..Home::default() };
         let mut story = Story { scenario, homes: [first, Home::default()] };
         let key = if first_key == FirstKey::Same { story.scenario.key(0) } else { story.new_key() };
@@ -155,7 +157,9 @@ impl<'a> Story<'a> {
         Ok(())
     }
 
-    /// A node joins on each side of a partition, and both sides rotate. Each node that is left out is invited again.
+    /// A node joins on each side of a partition, and both sides rotate. The barrier of `near` omits the new node on the
+    /// far side, so that node is left out, and has to be invited again. Its own barrier omits the other new node, but
+    /// is invalid because its author is left out.
     fn leave_out(&mut self, home: usize) -> Outcome {
         let [near, .., far] = self.homes[home].members[..] else { return Ok(()) };
         let key = self.scenario.key(near);

@@ -42,8 +42,10 @@ impl Debt {
 /// The present state of a fault. It may be present for one side of a partition, and absent for the other.
 #[derive(Clone, Copy)]
 pub struct Truth {
+    /// Whether a post may report the fault. Only the `witnesses` have to.
     pub is_present: bool,
-    pub is_absent: bool,
+    /// Whether a post may report the end of the fault. This can hold together with `is_present`.
+    pub may_report_end: bool,
     /// The machines that can both see the fault and post.
     pub witnesses: Machines,
     /// The machines that can both see its end and post.
@@ -75,7 +77,7 @@ impl Fault {
     /// Records the present state. Fails with the kind of message that is overdue.
     pub fn check(&mut self, truth: Truth, network: &Network, now: u64) -> Result<(), News> {
         self.present.record(truth.is_present, now);
-        self.absent.record(truth.is_absent, now);
+        self.absent.record(truth.may_report_end, now);
         // After a quiet round, each running machine has learnt the last message from any informed one on its side.
         if self.uninformed & network.running != 0 && network.is_quiet {
             let informed = network.running & !self.uninformed;

@@ -1,4 +1,7 @@
 //! The faults and the crashes of each machine.
+//!
+//! The sets of machines in [`Network`] and [`Truth`], such as `links`, `sides`, `reaching` and `witnesses`, are bit
+//! masks: `1 << at` is the machine `at`, and 0 is the empty set.
 
 use clusteros_init::cluster::alerts::journal::{Item, News, Subject};
 use clusteros_init::findings::Kind;
@@ -152,7 +155,7 @@ impl World {
         let witnesses = lacking.map(|at| network.reaching[at]).reduce(|all, more| all | more);
         let truth = Truth {
             is_present: witnesses.is_some(),
-            is_absent: network.ready != 0,
+            may_report_end: network.ready != 0,
             witnesses: if network.has_changed { 0 } else { witnesses.unwrap_or(0) },
             end_witnesses: network.reaching_api,
             is_excusable: true,
@@ -174,7 +177,7 @@ impl World {
         // The usual case: every sender that reaches the machine must report the fault.
         let plain = |is_present: bool| Truth {
             is_present,
-            is_absent: !is_present,
+            may_report_end: !is_present,
             // A sender that loses a machine for a moment counts the time of its faults anew.
             witnesses: if network.has_changed { 0 } else { reaching },
             end_witnesses: if is_parted { 0 } else { reaching },
@@ -183,12 +186,12 @@ impl World {
         };
         let defect = |defect| plain(self.has(at, defect));
         // These states are also those of a change that goes well, so they need no post.
-        let possible = |is_present| Truth { is_absent: true, witnesses: 0, ..plain(is_present) };
+        let possible = |is_present| Truth { may_report_end: true, witnesses: 0, ..plain(is_present) };
 
         match matter {
             Matter::Missing => Truth {
                 // A machine is back for its own side of a partition, which may have reported that.
-                is_absent: system.is_some() || (machine.is_restarting && !is_parted),
+                may_report_end: system.is_some() || (machine.is_restarting && !is_parted),
                 is_excusable: self.calendar.is_storm || is_parted,
                 witnesses: network.senders & if system.is_some() { !network.links[at] } else { network.all },
                 ..plain(is_parted || (system.is_none() && !machine.is_restarting))
@@ -229,7 +232,7 @@ impl World {
             Matter::FullDisk => defect(Defect::FullDisk),
             // A machine that reaches no other one cannot notice that its clock is wrong.
             Matter::Clock if network.sides[at] & network.running == 1 << at => {
-                Truth { is_absent: true, witnesses: 0, ..defect(Defect::WrongClock) }
+                Truth { may_report_end: true, witnesses: 0, ..defect(Defect::WrongClock) }
             }
             Matter::Clock => defect(Defect::WrongClock),
             Matter::Workload => {

@@ -77,7 +77,7 @@ impl World {
         ] {
             let truth = Truth {
                 is_present,
-                is_absent: !is_present,
+                may_report_end: !is_present,
                 witnesses: 0,
                 end_witnesses: if has_ended && fault.told_at > upgrades.death { network.senders } else { 0 },
                 is_excusable: false,

@@ -238,7 +238,7 @@ fn a_renewal_keeps_the_options_that_are_not_given_anew() {
 }
 
 #[test]
-fn a_node_whose_port_seems_closed_is_in_a_file_only_on_request() {
+fn a_node_whose_port_seems_closed_is_in_a_wireguard_profile_only_on_request() {
     let [mut one, two, _] = cluster(["192.168.1.10", "192.0.2.2", "192.0.2.3"]);
     one.0.set_unreached([two.0.wireguard].into());
     let names = |profile: Profile| profile.nodes.into_iter().map(|node| node.name).collect::<Vec<_>>();
@@ -294,7 +294,7 @@ fn an_expulsion_names_the_guests_to_review_and_invalidates_later_ones() {
     assert!(concerns.contains(&named("thief", Concern::Void)), "{concerns:?}");
     assert_eq!(nodes[3].guests(), [""; 0]);
 
-    // A new file ends the review, unless the expelled node has the private key.
+    // A new WireGuard profile ends the review of a guest, unless the expelled node has the guest's private key.
     let before = nodes[0].0.progress().guests.guests[2].address;
     assert_eq!(nodes[0].add(request("signed", 22)).unwrap().guest.address, before);
     nodes[0].add(request("made", 21)).unwrap();

@@ -48,7 +48,7 @@ enum Stage {
 struct Preparation {
     stage: Stage,
     /// The checks that have passed before this switch; `None` if k3s did not run. They are kept if a step fails.
-    before: Option<BTreeSet<Check>>,
+    baseline: Option<BTreeSet<Check>>,
     /// Since when the switch has waited for the old k3s to start.
     waiting_since: Option<Duration>,
 }
@@ -248,24 +248,28 @@ impl Keeper {
         }
     }
 
-    /// Stores the trial, and then selects the binary. If it replaces a stuck k3s, it must pass the checks that passed
-    /// before that k3s was installed.
+    /// Begins the trial of `binary`, and selects the binary once the trial is stored. After [`Action::StoreTrial`] this
+    /// function is called again, in [`Stage::Cleared`]. That call finds no baseline, so it leaves the trial as it is.
     fn select(&mut self, binary: Checksum, facts: &Facts) -> Action {
-        let Preparation { stage, before, waiting_since } = &mut self.preparation;
-        let was_starting = *stage != Stage::Cleared && facts.has_run && waiting_since.is_some();
+        let preparation = &mut self.preparation;
+        let was_starting = preparation.stage != Stage::Cleared && facts.has_run && preparation.waiting_since.is_some();
+        let mut baseline = preparation.baseline.take();
         // No check has passed with an old k3s that was still starting, so its baseline is empty.
-        let recorded = match before.take() {
-            None if was_starting => Some(BTreeSet::new()),
-            recorded => recorded,
-        };
+        if baseline.is_none() && was_starting {
+            baseline = Some(BTreeSet::new());
+        }
 
-        let expected = match self.selected_trial(facts) {
-            Some(stuck) if facts.service != Service::Down => Some(stuck.before.clone()),
-            _ => recorded,
-        };
+        // No switch begins while `is_trying`, so a trial of the old k3s is stuck or withdrawn. The new k3s must then
+        // pass the checks that passed before the old one was installed.
+        if let Some(old_trial) = self.selected_trial(facts)
+            && facts.service != Service::Down
+        {
+            baseline = Some(old_trial.before.clone());
+        }
+
         // Without a baseline, no trial begins.
-        if let Some(before) = expected {
-            self.trial = Some(Trial { binary, previous: facts.selected, before, phase: Phase::Running });
+        if let Some(baseline) = baseline {
+            self.trial = Some(Trial { binary, previous: facts.selected, before: baseline, phase: Phase::Running });
         }
 
         self.preparation.stage = Stage::Cleared;

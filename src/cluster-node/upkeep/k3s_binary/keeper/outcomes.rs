@@ -20,7 +20,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 impl Keeper {
     /// Takes the results of [`Action::NoteChecks`].
     pub fn noted(&mut self, results: &Results) {
-        self.preparation.before = Some(results.passed());
+        self.preparation.baseline = Some(results.passed());
     }
 
     /// Takes the results of [`Action::RepeatChecks`].

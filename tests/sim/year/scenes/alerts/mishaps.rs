@@ -19,6 +19,8 @@ fn an_unknown_kind_of_finding_keeps_its_name_and_a_failing_disk_is_posted_at_onc
 #[test]
 fn a_sender_that_has_restarted_still_hands_over() {
     let mut house = World::house(3, 0);
+    // Each takeover raises the election's term. A node that restarts counts from 0 again, so after these three
+    // takeovers the sender that restarts below has a lower term than the others.
     for _ in 0..3 {
         let at = house.sender();
         house.power_off(at, Presence::Left);
