@@ -273,7 +273,8 @@ within() {
 watch_attempt() {
     if [ -z "${failed_lines:-}" ]; then
         "$@"
-        return
+        # In a trap, a bare `return` has the status from before the trap.
+        return $?
     fi
 
     local callers_lines=$failed_lines failed_lines=$failed_lines-$BASHPID

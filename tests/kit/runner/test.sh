@@ -205,6 +205,14 @@ quiet_timeout() {
     has_line "'[' starting = up ']'"
 }
 
+wait_in_a_trap() {
+    script 'subject() { true; }' "trap 'within 1 false || echo gives up' EXIT"
+    has_line 'gives up'
+
+    script 'subject() { false; }' "trap 'within 1 true && echo succeeds' EXIT"
+    has_line succeeds
+}
+
 failed_line() {
     script 'helper() {' '    grep -q word /dev/null' '    true' '}' 'fails() { false; }' 'subject() {' '    helper' \
         '    fails' '    ! fails' '}'
@@ -290,6 +298,7 @@ check a-job-with-timers-cannot-compile compiler
 check an-interrupted-run-continues-unless-the-sources-change resumes
 check tags-select-tests tags
 check a-timeout-names-its-line-and-what-was-seen quiet_timeout
+check a-wait-in-a-trap-ignores-the-exit-status wait_in_a_trap
 check a-failed-line-fails-its-check failed_line
 check so-does-one-in-a-helper-or-subshell hidden_lines
 check a-failure-names-each-call places
