@@ -17,7 +17,8 @@
 prepare_root() {
     local service
     if [ ! -e "$root/root/.ssh/authorized_keys" ]; then
-        debian_root "$root" systemd openssh-server sudo iproute2 wireguard-tools wireguard-go || return
+        # The package recommends ca-certificates, and the hosts reach no mirror.
+        debian_root "$root" ca-certificates systemd openssh-server sudo iproute2 wireguard-tools wireguard-go || return
         # shellcheck disable=SC2016 # the inner shell expands it
         in_debian "$root" sh -ec '
             useradd -m me; echo "me ALL=(ALL) NOPASSWD: ALL" >/etc/sudoers.d/me
