@@ -156,9 +156,11 @@ a_dead_node_makes_one_post() {
     kube delete deployments -l group=apps --wait=false
 }
 
-# The budget holds the removal up.
+# The budget holds the removal up. node3 is dead, so node1 reaches only half of the members that stay.
 a_removal_shows() {
-    on 1 node-agent remove node2 &
+    refuses 'add --force' on 1 node-agent remove node2 || return
+
+    on 1 node-agent remove node2 --force &
     finding_shows 1 removal 'node2 is being removed' || return
     kube delete pdb/tight deployment/tight || return
     wait $!
