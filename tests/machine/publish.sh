@@ -30,12 +30,18 @@ run_publish() { "$sources/images/publish" "$channel" >"$run/said" 2>&1; }
 publish_has_said() { has "$(<"$run/said")" "$@"; }
 channel_state() { find "$channel" -mindepth 1 -printf '%P %s %T@\n' | sort; }
 is_as_before() { channel_state | diff "$run/state" -; }
+checkout_is_clean() {
+    local changes
+    changes=$(git -C "$sources" status --porcelain) || return
+    [ -z "$changes" ] || because "the checkout has changed: $changes"
+}
 # `publishes NUMBER REASON` checks that the channel lists that release, whole, with a higher version than before.
 # It sets $version and $file to those of the release, and saves the channel's state for `is_as_before`.
 publishes() {
     local before=${version:-0}
     run_publish || true
     publish_has_said "making release $1: $2"$'\n' "release $1 is in" || return
+    checkout_is_clean || return
     (cd "$channel" && sha256sum --quiet --check "r$1-SHA256SUMS") || return
     read -r _ version file < <(grep ^amd64 "$channel/channel.txt")
     [[ $file == "r$1-"* ]] &&
