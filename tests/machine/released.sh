@@ -54,6 +54,12 @@ installs() {
     is_same
 }
 
+# The console has the log of the trial. Requests in flight tell a disk that hangs from a check that fails.
+describe_machine() {
+    inside sh -c 'node-agent status; grep . /sys/block/vd*/inflight /dev/null' || true
+    tail -n 40 "$run/node1/console.log"
+}
+
 # `boots FILE BOOTS LINE` installs that build, and reboots. After BOOTS boots with units, the status must have LINE.
 # The console is polled first, because the boot loader would read a shell command as key presses.
 boots() {
@@ -64,7 +70,7 @@ boots() {
     inside sh -c 'initctl reboot &' || return
     within "$very_generous" has_started $((started + $2)) &&
         within "$generous" status_has "system     $3" ||
-        because "the status lacks \"$3\": $(inside node-agent status)" || return
+        because "the status lacks \"$3\": $(describe_machine)" || return
     is_same
 }
 # `rollback_text RUNNING FAILED CAUSE` prints the text that the status has after a rollback from FAILED to RUNNING.
