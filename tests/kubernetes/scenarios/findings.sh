@@ -178,7 +178,8 @@ a_new_token_ends_the_leak() {
     echo 'k3s: {token_file: /var/lib/cluster-os/k3s-token}' >>"$LAB_STATE/node1/etc/node.yaml"
     finding 1 leaked_secret node3 || because "the finding has ended before the restart of k3s" || return
     on 1 initctl restart k3s --wait=240 || return
-    recovers 'node3 knows the token'
+    # An alert about the whole cluster begins with no name.
+    is_posted 300 'recovered[^:]*: .*node3 knows the token'
 }
 
 for name in things_break workloads_show remedies_work_as_typed a_budget_with_a_finished_pod_shows the_annotation_excludes \
