@@ -87,6 +87,8 @@ run_traced() {
 # otherwise its caller sees the status, and may expect it.
 note_error() {
     local frame=$BASHPID:${#FUNCNAME[@]}
+    # See note_command.
+    [ -v latest_command ] || return 0
     frame_has_failed[$frame]=yes
     frame_place[$frame]=${BASH_SOURCE[1]}:$1
 }
@@ -95,6 +97,8 @@ note_error() {
 note_command() {
     local - frame=$BASHPID:${#FUNCNAME[@]} callee=$BASHPID:$((${#FUNCNAME[@]} + 1))
     set +o xtrace
+    # An unset variable ends a check, and with it the locals of run_traced. The traps stay, and must not end the cleanup.
+    [ -v latest_command ] || return 0
     # Inside of a trap, and on entering a function, bash names the latest command again, or a subshell that has failed.
     [[ $BASH_COMMAND != "$latest_command" && $BASH_COMMAND != '( '* ]] || return 0
     latest_command=$BASH_COMMAND

@@ -255,7 +255,7 @@ background_job() {
 unfinished_check() {
     # shellcheck disable=SC2016 # the script expands it
     printf '%s\n' "set -u; . '$repo/tests/kit/check.sh'" 'typo() { echo "$unset"; }' 'hangs() { sleep 600; }' \
-        'check "$1" "$1"' summary >"$checks/script.sh"
+        "trap 'false; touch $checks/cleaned-up-\$1' EXIT" 'check "$1" "$1"' summary >"$checks/script.sh"
     table "typo quick 1 1 - bash $checks/script.sh typo" "hangs quick 1 1 - bash $checks/script.sh hangs"
 
     TMPDIR=$checks JOB_LIMIT=10 ends 1 '0 passed, 2 failed'
@@ -263,6 +263,7 @@ unfinished_check() {
     has_line 'not ok typo: the script has ended inside of this check'
     has_line 'script.sh: line 2: unset: unbound variable'
     has_line 'script.sh:3: sleep 600'
+    [ -e "$checks/cleaned-up-typo" ] || because "the script's trap of EXIT has not run"
 }
 
 expected_failures() {
