@@ -37,7 +37,7 @@ const NODE_AGENT: Program = Program {
     path: env!("CARGO_BIN_EXE_node-agent"),
     source: "src/cluster-node/agent",
     hidden: &[
-        ("alerts", "send", "Post stdin, and print the outcome as JSON. This action is for internal use"),
+        ("alerts", "send", "Send stdin as an alert, and print the outcome as JSON. This action is for internal use"),
         (
             "backup",
             "scheduled",

@@ -196,7 +196,7 @@ impl Performer {
                 self.jobs.spawn_blocking(move || {
                     let outcome = deliver(&paths, urls.url, post.text.clone());
                     if outcome == Outcome::Delivered {
-                        info!("posted an alert: {}", post.text.replace('\n', " | "));
+                        info!("sent an alert: {}", post.text.replace('\n', " | "));
                     }
                     Event::Posted(outcome)
                 });
