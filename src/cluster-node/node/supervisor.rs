@@ -112,6 +112,12 @@ pub fn fresh_status() -> Option<Status> {
     serde_json::from_slice(&output.stdout).ok()
 }
 
+/// Whether the main process of a unit has exited with 0, and no other has followed it.
+pub fn has_exited_successfully(name: &str) -> bool {
+    let units = fresh_status().unwrap_or_default().units;
+    units.iter().any(|unit| unit.name == name && unit.pid.is_none() && unit.last_exit == Some(ExitReason::Code(0)))
+}
+
 fn status_path() -> PathBuf {
     Path::new(RUNTIME_DIR).join("status.json")
 }
@@ -163,6 +169,11 @@ pub fn try_restart(unit: &str) -> Result<(), Error> {
 /// Makes PID 1 restart a unit, or start it if it is inactive, without waiting for that.
 pub fn restart(unit: &str) -> Result<(), Error> {
     restart_by("restart", unit)
+}
+
+/// Makes PID 1 restart a unit, or start it if it is inactive, and waits until the unit is up.
+pub fn restart_and_wait(unit: &str) -> Result<(), Error> {
+    run(&mut initctl(INITCTL, &["restart", "--wait", unit]))
 }
 
 fn restart_by(verb: &str, unit: &str) -> Result<(), Error> {

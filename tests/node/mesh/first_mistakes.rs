@@ -239,6 +239,33 @@ fn a_node_that_was_stopped_or_has_left_says_so() {
 }
 
 #[test]
+fn a_node_that_has_left_joins_again() {
+    need!(no_machines());
+    let site = Site::new();
+    let [first, second] = containers(&site);
+
+    let printed = second.run(&format!("node-agent leave >/dev/null && node-agent join --json {}", first.address));
+
+    assert_eq!(serde_json::from_str::<Value>(&printed).expect("JSON")["answered"], 1);
+    await_connected(&[first, second]);
+}
+
+#[test]
+fn a_node_that_has_left_shuts_down_without_an_error() {
+    need!(no_machines());
+    let site = Site::new();
+    let [_first, second] = containers(&site);
+    second.run("node-agent leave");
+    eventually("gossip is done", || second.shell("initctl status gossip").1.contains("done"));
+
+    second.shell("initctl reboot");
+    eventually("it starts again", || second.boots().len() == 2);
+
+    let console = second.console();
+    assert!(!console.contains("unable to leave"), "{console}");
+}
+
+#[test]
 fn a_member_whose_name_another_host_has_taken_is_named() {
     need!(no_machines());
     let site = Site::new();

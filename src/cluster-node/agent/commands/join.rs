@@ -7,6 +7,7 @@ use log::{info, warn};
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
+use super::leave::has_left;
 use crate::diagnostics::cause_text;
 use crate::membership::control;
 use cluster::membership::{Command, Standing};
@@ -17,7 +18,7 @@ use mesh::keyring::Fingerprint;
 use node::rpc::{Client, Error};
 use node::state::seeds;
 use node::state::serf_config::Gossip;
-use node::{Failure, Host, Paths, print_json, print_text, runtime, underlay};
+use node::{Failure, Host, Paths, print_json, print_text, runtime, supervisor, underlay};
 
 /// The interval at which a join is repeated. Gossip accepts a lost node at a new address 10 s after it has lost the
 /// node, and a `serf agent` after half a minute.
@@ -59,6 +60,10 @@ pub fn join(host: &Host, targets: &[String], json: bool) -> Result<(), Failure> 
         targets.iter().filter(|target| !is_own_socket(target, port, &addresses)).cloned().collect();
     if others.is_empty() {
         return Err(failed(own_node_cause.to_owned(), OWN_ADDRESS_ADVICE));
+    }
+
+    if has_left() {
+        supervisor::restart_and_wait("gossip").map_err(|cause| failed(cause.to_string(), gossip_advice))?;
     }
 
     let gossip = Gossip::read(paths).map_err(|cause| failed(cause.to_string(), gossip_advice))?;

@@ -15,7 +15,7 @@ use findings::advice::Supervisor;
 use node::rpc::{Client, Error};
 use node::state::serf_config::Gossip;
 use node::state::{boots, hosts, local_node};
-use node::{Failure, Host, print_json, print_text, runtime};
+use node::{Failure, Host, print_json, print_text, runtime, supervisor};
 
 /// Timeout for leaving. Serf takes 1.3 to 1.6 s, and longer only if packets are lost.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -40,10 +40,12 @@ pub fn leave(host: &Host, json: bool) -> Result<(), Failure> {
     let request = async { Client::connect(&gossip.rpc_addr, &gossip.rpc_auth).await?.leave(LEAVE_TIMEOUT).await };
     let limit = leave_timeout(stop_timeout.as_deref());
     let request_with_timeout = async { timeout(limit, request).await.unwrap_or(Err(Error::Timeout)) };
-    runtime()?
-        .block_on(request_with_timeout)
-        .with_context(|| format!("gossip at {}", gossip.rpc_addr))
-        .map_err(unable_to_leave)?;
+    let outcome = runtime()?.block_on(request_with_timeout);
+    // PID 1 also runs the `stop` command of a unit that is done.
+    if outcome.is_err() && !is_manual && has_left() {
+        return Ok(());
+    }
+    outcome.with_context(|| format!("gossip at {}", gossip.rpc_addr)).map_err(unable_to_leave)?;
     info!("left the cluster");
 
     // A node that leaves for good gives up its claim to its mesh address. A member that only shuts down keeps the
@@ -75,6 +77,11 @@ pub fn leave(host: &Host, json: bool) -> Result<(), Failure> {
         print_text(&format!("the other nodes close their tunnels to this one; {next}\n"))?;
     }
     Ok(())
+}
+
+/// Whether this node has left, and stays out. Gossip exits with 0 only after a leave.
+pub(super) fn has_left() -> bool {
+    supervisor::has_exited_successfully("gossip")
 }
 
 fn unable_to_leave(cause: impl Display) -> Failure {
