@@ -623,6 +623,8 @@ up | start | stop | down)
             [ -e "$state/image" ] || fail "unable to start node$k: nothing was built yet; run $lab up"
             check_net
             lay_bridge
+            # shellcheck disable=SC2046 # each node number is one argument
+            [ -e "$state/node$k/lib/identity.json" ] || invite "$k" $(running)
             start_node "$k"
         fi
         ;;

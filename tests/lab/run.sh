@@ -753,6 +753,19 @@ grow_after_a_rotation() {
     mesh_pings
 }
 
+lost_disk_after_a_rotation() {
+    lab down --purge || return
+    nodes=(1 2)
+    mesh_pings || return
+    lab exec 1 node-agent keys rotate || return
+
+    lab stop 2 || return
+    rm -rf "$LAB_STATE"/node2/{lib,log,over,rancher}
+    lab start 2 || return
+
+    mesh_pings
+}
+
 many() {
     lab down || return
     mapfile -t nodes < <(seq 20)
@@ -802,5 +815,6 @@ check kubernetes kubernetes
 check kubernetes-refused kubernetes_refused
 check expect expect
 check grow-after-a-rotation grow_after_a_rotation
+check lost-disk-after-a-rotation lost_disk_after_a_rotation
 if [ -n "${LAB_NIGHTLY:-}" ]; then check twenty many; fi
 summary
