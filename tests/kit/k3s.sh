@@ -70,6 +70,11 @@ answer_as_ready() {
     esac
 }
 
+# Prints the server at which the nodes have registered. After a restart, that one is also given a server to join.
+server_with_nodes() {
+    if [ -e $data/nodes ] || [ -z "$(joined_server)" ]; then echo 127.0.0.1:6443; else joined_server; fi
+}
+
 # Prints the table of `kubectl get nodes`. A node is Ready while its k3s answers.
 list_nodes() {
     { echo "$(configured node-name) 127.0.0.1" && cat $data/nodes 2>/dev/null; } | while read -r name address; do
@@ -95,7 +100,7 @@ case $* in
 --version) echo "k3s version $version" ;;
 'api '*) answer "$2" "$3" ;;
 *--help) ;;
-'kubectl get nodes --no-headers'*) get "$(joined_server | grep . || echo 127.0.0.1:6443)/nodes" ;;
+'kubectl get nodes --no-headers'*) get "$(server_with_nodes)/nodes" ;;
 'etcd-snapshot save --name '*) save_snapshot "$4" ;;
 server | agent | 'server '* | 'agent '*) start "$@" ;;
 esac
