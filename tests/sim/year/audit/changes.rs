@@ -66,6 +66,8 @@ pub struct Changes {
     pub victims: BTreeMap<Bad, BTreeMap<usize, Trial>>,
     /// The bad changes that each machine runs now.
     running: [Vec<Bad>; MACHINES],
+    /// The image that each machine has had to keep, because the previous one has failed its own trial.
+    kept: [Option<Version>; MACHINES],
     /// The last k3s of each machine that was not broken.
     sound: [Build; MACHINES],
     /// For how long each machine has kept a bad change that it could leave.
@@ -234,6 +236,16 @@ impl World {
         self.audit.changes.running[at] = running;
     }
 
+    /// Records whether the machine `at` boots `version` for lack of a way back. Only a new install of it ends that.
+    pub(super) fn follow_kept_image(&mut self, at: usize, version: &Version, is_trial: bool) {
+        let kept = &mut self.audit.changes.kept[at];
+        if is_trial {
+            kept.take_if(|kept| kept == version);
+        } else if self.machines[at].disk.fallback.as_ref() == Some(version) {
+            *kept = Some(version.clone());
+        }
+    }
+
     /// Whether a machine has a safe way back.
     fn can_leave(&self, at: usize, bad: &Bad) -> bool {
         let machine = &self.machines[at];
@@ -242,6 +254,8 @@ impl World {
             _ if !machine.has_power => false,
             // The previous image has failed its own trial.
             Bad::Image(version) if machine.disk.fallback.as_ref() == Some(version) => false,
+            // A later release has replaced that previous image, and has failed too.
+            Bad::Image(version) if self.audit.changes.kept[at].as_ref() == Some(version) => false,
             Bad::Image(_) => !is_parted && self.servers().all(|server| self.machines[server].has_power),
             Bad::Binary(build) => !machine.is_server || build.minor <= self.audit.changes.sound[at].minor,
             Bad::Option(_) => true,

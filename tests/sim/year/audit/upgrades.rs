@@ -251,6 +251,8 @@ impl World {
 
     /// Checks a boot into another image.
     pub fn audit_boot(&mut self, at: usize, version: &Version, is_trial: bool) {
+        self.follow_kept_image(at, version, is_trial);
+
         let Some(last) = self.machines[at].image.clone().filter(|last| last != version) else { return };
         if *version < last || !is_trial {
             assert!(self.flaw_of(at, &last).is_some() || self.may_have_failed(at), "a good image is rolled back");
