@@ -56,20 +56,26 @@ failing_disk() {
     has_photo_count "$photos" 3
 }
 
+# `copy_to_new REPOSITORY` copies its new snapshots to the destination server/new.
+copy_to_new() { to=$to/new RESTIC_FROM_PASSWORD=$password plain copy --from-repo "$1"; }
+
 moved_and_repaired_history() {
-    local former=$to/n1 to=$to
+    local to=$to
+    mkdir server/new || return
+    cp -r server/n2 server/new/n1 || return
+
     configure || return
     add_photos 400k first || return
     clock '9 days ago' || return
     succeeds || return
+    # restic copies snapshots in any order, so a single copy could put both photos into the pack that is lost.
+    copy_to_new "$to/n1" || return
     add_photos 20k wedding || return
     clock '8 days ago' || return
     succeeds || return
+    copy_to_new "$to/n1" || return
 
-    mkdir server/new || return
-    cp -r server/n2 server/new/n1 || return
     to+=/new
-    RESTIC_FROM_PASSWORD=$password plain copy --from-repo "$former" || return
     find server/new/n1/data -type f -size +300k -delete
     plain repair index || return
     plain repair snapshots --forget || return
