@@ -195,7 +195,8 @@ all_settings() {
     on_host "$pc" ip link show mesh0 &&
         ! on_host "$pc" ip link show wg0 ||
         because "the interface keeps its name" || return
-    on_host "$seed" node-agent nodes || because "the former name is still listed" || return
+    # `connected` may still stand for a handshake with the former interface.
+    within 120 on_host "$seed" node-agent nodes || because "the former name is still listed" || return
     cp "$scratch/settings" "$file" || return
     restart_node "$pc" || return
     connects
