@@ -2,11 +2,11 @@
 
 use std::hint::black_box;
 
+use clusteros_init::base::rng::Rng;
 use clusteros_init::gossip::Name;
 use clusteros_init::gossip::wire::crypt::{Key, Keyring};
 use clusteros_init::gossip::wire::message::{Addr, Alive, Message, Ping, VSN};
 use clusteros_init::gossip::wire::{Layers, packet, tags};
-use clusteros_init::rng::Rng;
 
 use crate::Step;
 

@@ -3,7 +3,7 @@
 use std::hint::black_box;
 use std::time::Duration;
 
-use clusteros_init::unit::{
+use clusteros_init::units::unit::{
     Action, Event, ExitReason, Goal, Machine, Notice, Options, Pid, Role, Signal, Table, Time, Unit, UnitId,
     parse_table,
 };

@@ -5,7 +5,7 @@
 
 use std::fs;
 
-use clusteros_init::unit::Operation;
+use clusteros_init::units::unit::Operation;
 
 use kit::cgroup_tree::{EMPTY, Tree, ask, no_cgroup2, read, wait_restarted};
 use kit::need;

@@ -6,7 +6,7 @@ use std::fs;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use clusteros_init::unit::Operation;
+use clusteros_init::units::unit::Operation;
 
 use kit::cgroup_tree::{Tree, ask, no_cgroup2, no_controllers, read, wait_restarted};
 use kit::need;

@@ -15,9 +15,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use clusteros_init::control::request::{SIGNAL, number};
 use clusteros_init::sys::signal::{queue, send};
-use clusteros_init::unit::{Operation, Request, UnitId};
+use clusteros_init::units::control::request::{SIGNAL, number};
+use clusteros_init::units::unit::{Operation, Request, UnitId};
 
 use kit::random_source::RandomSource;
 use kit::{EVENTUALLY, Node, Plan, wait_until, within};

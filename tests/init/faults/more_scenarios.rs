@@ -6,7 +6,7 @@
 use std::fs;
 
 use crate::scenario::{STOP_TIMEOUT, Scenario, service};
-use clusteros_init::unit::signal::{RTMAX, RTMIN};
+use clusteros_init::base::signal::{RTMAX, RTMIN};
 use kit::notify_service;
 use kit::{Node, Plan};
 

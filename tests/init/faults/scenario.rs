@@ -5,10 +5,10 @@
 use std::fs;
 use std::time::Duration;
 
-use clusteros_init::control::request::{SIGNAL, number};
+use clusteros_init::base::signal::RTMIN;
 use clusteros_init::sys::signal::{queue, send};
-use clusteros_init::unit::signal::RTMIN;
-use clusteros_init::unit::{Operation, Request, UnitId};
+use clusteros_init::units::control::request::{SIGNAL, number};
+use clusteros_init::units::unit::{Operation, Request, UnitId};
 
 use kit::notify_service;
 use kit::{Node, Plan};

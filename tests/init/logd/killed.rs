@@ -7,7 +7,7 @@ use std::os::fd::AsFd;
 use std::process::{Command, Stdio};
 use std::thread;
 
-use clusteros_init::rng::{Rng, SplitMix64};
+use clusteros_init::base::rng::{Rng, SplitMix64};
 use clusteros_init::sys::memory;
 use nix::sys::signal::{Signal, kill};
 

@@ -5,7 +5,7 @@
 //!
 //! Tags: host, guest-slow
 
-use clusteros_init::unit::signal::RTMIN;
+use clusteros_init::base::signal::RTMIN;
 use kit::Plan;
 use kit::need;
 use kit::notify_service;

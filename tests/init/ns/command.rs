@@ -7,7 +7,7 @@
 
 use std::process::Stdio;
 
-use clusteros_init::unit::signal::RTMIN;
+use clusteros_init::base::signal::RTMIN;
 use kit::need;
 use kit::{Plan, SOON, wait_until};
 

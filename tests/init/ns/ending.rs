@@ -5,7 +5,7 @@
 //!
 //! Tags: host, loop, guest
 
-use clusteros_init::unit::signal::RTMIN;
+use clusteros_init::base::signal::RTMIN;
 use kit::need;
 use kit::{Plan, SOON, wait_until};
 

@@ -201,7 +201,7 @@ fn requests_from_inside_are_logged_and_those_of_other_users_refused() {
         assert_eq!(inside(&as_other_user, &["reboot"]), refused("a shutdown", "try as root"));
 
         // Another user cannot send the signal directly either.
-        let number = clusteros_init::control::request::SIGNAL.to_string();
+        let number = clusteros_init::units::control::request::SIGNAL.to_string();
         let sent = Command::new("setpriv")
             .args(&as_other_user[1..])
             .args(["sh", "-c", &format!("kill -{number} {}", node.pid)])

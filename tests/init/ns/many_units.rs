@@ -8,10 +8,10 @@
 use std::collections::{HashMap, HashSet};
 use std::fs;
 
-use clusteros_init::control::request::{self, SIGNAL};
 use clusteros_init::sys::signal::queue;
-use clusteros_init::unit::parser::MAX_UNITS;
-use clusteros_init::unit::{Operation, Request, UnitId};
+use clusteros_init::units::control::request::{self, SIGNAL};
+use clusteros_init::units::unit::parser::MAX_UNITS;
+use clusteros_init::units::unit::{Operation, Request, UnitId};
 
 use crate::initctl_status::initctl;
 use crate::reexec::{RTMAX, Reexecs, no_fault_injection, reexec_counts};

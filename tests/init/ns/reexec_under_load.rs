@@ -4,10 +4,10 @@
 
 use std::time::{Duration, Instant};
 
-use clusteros_init::control::request::{SIGNAL, number};
-use clusteros_init::control::status::Status;
 use clusteros_init::sys::signal::queue;
-use clusteros_init::unit::{Operation, Request, UnitId};
+use clusteros_init::units::control::request::{SIGNAL, number};
+use clusteros_init::units::control::status::Status;
+use clusteros_init::units::unit::{Operation, Request, UnitId};
 
 use crate::reexec::{Reexecs, reexec_counts};
 use kit::need;

@@ -6,7 +6,7 @@
 
 use std::fs;
 
-use clusteros_init::control::request::SIGNAL;
+use clusteros_init::units::control::request::SIGNAL;
 use kit::need;
 use kit::{Node, Plan, SOON, wait_until};
 
@@ -354,11 +354,11 @@ c     removed           removed from the table
     assert_eq!(status_number(&node, "generation"), 3);
 
     // A request for an older generation of the table.
-    let stop = clusteros_init::unit::Request {
-        unit: clusteros_init::unit::UnitId(0),
-        wish: clusteros_init::unit::Operation::Stop,
+    let stop = clusteros_init::units::unit::Request {
+        unit: clusteros_init::units::unit::UnitId(0),
+        wish: clusteros_init::units::unit::Operation::Stop,
     };
-    let old = clusteros_init::control::request::number(stop, 2);
+    let old = clusteros_init::units::control::request::number(stop, 2);
     clusteros_init::sys::signal::queue(node.pid, SIGNAL, old).expect("queued");
     node.wait_for("out", "it was made for another unit table; nothing was changed, ask again");
     kit::assert_contains(node.unit("new"), "\"up\"");
@@ -380,8 +380,11 @@ fn a_forwarded_hup_does_not_reload_the_table() {
     assert_eq!(status_number(&node, "ended"), 0);
 
     // `initctl reload` sends HUP with a special value, which PID 1 does not forward.
-    let sent =
-        clusteros_init::sys::signal::queue(node.pid, libc::SIGHUP, clusteros_init::control::signal::FORCE_RELOAD);
+    let sent = clusteros_init::sys::signal::queue(
+        node.pid,
+        libc::SIGHUP,
+        clusteros_init::units::control::signal::FORCE_RELOAD,
+    );
     assert!(sent.is_ok(), "{sent:?}");
     wait_until("the table is read again", SOON, || status_number(&node, "ended") == 1);
     assert_eq!(node.read("got"), "up\nhup\n");

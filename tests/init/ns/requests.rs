@@ -4,9 +4,9 @@
 //!
 //! Tags: host, guest-slow
 
-use clusteros_init::control::request::{SIGNAL, number};
 use clusteros_init::sys::signal::queue;
-use clusteros_init::unit::{Operation, Request, UnitId};
+use clusteros_init::units::control::request::{SIGNAL, number};
+use clusteros_init::units::unit::{Operation, Request, UnitId};
 
 use kit::need;
 use kit::{Node, Plan, SOON, wait_until};

@@ -6,10 +6,10 @@
 
 use std::time::Duration;
 
-use clusteros_init::control::request::{SIGNAL, number};
+use clusteros_init::base::signal::RTMIN;
 use clusteros_init::sys::signal::queue;
-use clusteros_init::unit::signal::RTMIN;
-use clusteros_init::unit::{Operation, Request, UnitId};
+use clusteros_init::units::control::request::{SIGNAL, number};
+use clusteros_init::units::unit::{Operation, Request, UnitId};
 
 use crate::reexec::{Reexecs, reexec_counts};
 use kit::need;

@@ -65,8 +65,10 @@ impl Fixture {
         // table. libc reserves 32 and 33.
         let forward: Vec<String> = (2..=31)
             .chain(34..=64)
-            .filter(|number| !clusteros_init::unit::signal::NEVER_FORWARDED.contains(number))
-            .map(|number| format!("{:?}", clusteros_init::unit::signal::name(clusteros_init::unit::Signal(number))))
+            .filter(|number| !clusteros_init::base::signal::NEVER_FORWARDED.contains(number))
+            .map(|number| {
+                format!("{:?}", clusteros_init::base::signal::name(clusteros_init::units::unit::Signal(number)))
+            })
             .collect();
         let table = format!("[unit.ear]\nexec = [{RECEIVER}]\nforward = [{}]\n", forward.join(", "));
         let plan = Plan::new("signals");

@@ -7,9 +7,9 @@
 use std::fs;
 use std::path::Path;
 
-use clusteros_init::control::request::{SIGNAL, number};
 use clusteros_init::sys::signal::queue;
-use clusteros_init::unit::{Operation, Request, UnitId};
+use clusteros_init::units::control::request::{SIGNAL, number};
+use clusteros_init::units::unit::{Operation, Request, UnitId};
 
 use crate::log_lines::COUNTER;
 use crate::reexec::{Reexecs, programs, reexec_counts, replace_program};

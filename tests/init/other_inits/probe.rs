@@ -7,7 +7,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use crate::peer::Peer;
-use clusteros_init::unit::signal::RTMIN;
+use clusteros_init::base::signal::RTMIN;
 use kit::{EVENTUALLY, Node, SOON, wait_until, within};
 
 /// A check that can run against every init.

@@ -13,9 +13,9 @@ mod success;
 
 use std::time::Duration;
 
-use clusteros_init::unit::attributes::{Directory, EnvFile, Limit, UserOrGroup};
-use clusteros_init::unit::signal::RTMIN;
-use clusteros_init::unit::{
+use clusteros_init::base::signal::RTMIN;
+use clusteros_init::units::unit::table::attributes::{Directory, EnvFile, Limit, UserOrGroup};
+use clusteros_init::units::unit::{
     Attributes, Event, ExitReason, ExitRule, GiveUp, GiveUpAction, Goal, Health, Kill, Kind, Need, Notice, NotifyFrom,
     Operation, Pid, Probe, Ready, Request, Restart, Rewrite, Role, Signal, Stage, Unit, UnitId,
 };
@@ -783,8 +783,11 @@ fn logd_comes_back_while_others_stop() {
 #[test]
 fn an_ending_names_its_signal() {
     let core = ExitReason::Signal { signal: Signal(SIGSEGV), core: true };
-    assert_eq!(clusteros_init::unit::messages::describe_exit(core), "was killed by SIGSEGV and left a core dump");
-    assert_eq!(clusteros_init::unit::messages::describe_exit(ExitReason::Code(3)), "exited with status 3");
+    assert_eq!(
+        clusteros_init::units::unit::messages::describe_exit(core),
+        "was killed by SIGSEGV and left a core dump"
+    );
+    assert_eq!(clusteros_init::units::unit::messages::describe_exit(ExitReason::Code(3)), "exited with status 3");
 }
 
 /// Returns `units` after `change` was applied to them.
@@ -831,7 +834,7 @@ fn a_failed_unit_that_a_reload_skips_does_not_shut_the_node_down() {
     let start_timeout = Some(Duration::from_secs(5));
     let once =
         Unit { restart: Restart::Never, give_up: Some(rule), start_timeout, ready: Ready::Notify, ..unit("web") };
-    let when = clusteros_init::unit::When { path: Some("/a".to_owned()), ..Default::default() };
+    let when = clusteros_init::units::unit::When { path: Some("/a".to_owned()), ..Default::default() };
     let mut scenario = Scenario::new(vec![once.clone()]);
     // The unit has failed, and its condition becomes false before it has stopped.
     scenario.exec("web").at(5_000).tick();
@@ -863,7 +866,7 @@ fn a_reload_stops_what_is_removed_in_reverse_and_forgets_it() {
 
 #[test]
 fn a_reload_takes_up_failed_units_and_conditions() {
-    let when = |path: &str| clusteros_init::unit::When { path: Some(path.to_owned()), ..Default::default() };
+    let when = |path: &str| clusteros_init::units::unit::When { path: Some(path.to_owned()), ..Default::default() };
     let units = || {
         let config = Unit { permanent_exit: vec![ExitRule::Code(78)], ..unit("config") };
         vec![config, unit("crash"), unit("disk"), Unit { enabled: false, ..unit("off") }, unit("on")]
@@ -1203,7 +1206,7 @@ fn a_stop_command_is_not_told_of_a_restart_that_never_comes() {
 
 #[test]
 fn a_unit_that_is_no_longer_skipped_waits_for_its_wants() {
-    let when = |path: &str| clusteros_init::unit::When { path: Some(path.to_owned()), ..Default::default() };
+    let when = |path: &str| clusteros_init::units::unit::When { path: Some(path.to_owned()), ..Default::default() };
     let units = |path: &str| {
         let db = Unit { ready: Ready::Notify, when: when(path), ..unit("db") };
         vec![db, Unit { when: when(path), wants: vec![UnitId(0)], ..unit("web") }]
@@ -1220,7 +1223,7 @@ fn a_unit_that_is_no_longer_skipped_waits_for_its_wants() {
 
 #[test]
 fn a_reload_does_not_report_stopped_units_as_restarted() {
-    let when = |path: &str| clusteros_init::unit::When { path: Some(path.to_owned()), ..Default::default() };
+    let when = |path: &str| clusteros_init::units::unit::When { path: Some(path.to_owned()), ..Default::default() };
     let units = |path: &str, word: &str| {
         let disk = Unit { when: when(path), exec: vec![word.to_owned()], ..unit("disk") };
         vec![disk, Unit { needs: vec![need(0)], exec: vec![word.to_owned()], ..unit("web") }]

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::time::Duration;
 
-use clusteros_init::unit::{
+use clusteros_init::units::unit::{
     Action, Difference, Errno, Event, ExitReason, Goal, Machine, NewMainProcess, Notice, Options, Pid, ReloadResult,
     Role, Signal, SignalScope, SpawnError, Stage, Table, Target, Time, Unit, UnitId, Verdict,
 };

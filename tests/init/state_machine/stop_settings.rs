@@ -1,6 +1,6 @@
 //! Tests that a running unit is stopped and cleaned up with the settings from its start, even after a reload.
 
-use clusteros_init::unit::{Event, Kind, Operation, Request, Restart, Signal, Unit, UnitId};
+use clusteros_init::units::unit::{Event, Kind, Operation, Request, Restart, Signal, Unit, UnitId};
 use libc::{SIGINT, SIGQUIT, SIGTERM};
 
 use crate::scenario::Scenario;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use clusteros_init::unit::{
+use clusteros_init::units::unit::{
     Backoff, Event, Goal, Kind, Operation, Options, Probe, Ready, Request, Restart, Table, Time, Unit, UnitId,
 };
 use libc::SIGTERM;
@@ -122,7 +122,7 @@ fn stop_timeouts_beyond_the_shutdown_budget_cause_a_warning() {
     // The warning that the shutdown budget, in seconds, is too short for these units.
     let warning = |units: Vec<Unit>, budget, goal| {
         let options = Options { seed: 1, budget: Duration::from_secs(budget), goal };
-        clusteros_init::unit::Machine::new(Table { units }, Vec::new(), options, Time::ZERO).budget_warning()
+        clusteros_init::units::unit::Machine::new(Table { units }, Vec::new(), options, Time::ZERO).budget_warning()
     };
     let off = Unit { enabled: false, ..unit("off", 90) };
     let units =

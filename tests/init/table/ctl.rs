@@ -8,9 +8,9 @@ use std::process::{Command, Output, Stdio};
 use std::sync::{LazyLock, Mutex};
 use std::time::{Duration, SystemTime};
 
-use clusteros_init::control::{Node, ReexecCounts, Reload, Status};
-use clusteros_init::ctl::display::status_table;
-use clusteros_init::unit::{DependencyNames, History, RequestCounts, Time, UnitState, UnitView};
+use clusteros_init::initctl::display::status_table;
+use clusteros_init::units::control::{Node, ReexecCounts, Reload, Status};
+use clusteros_init::units::unit::{DependencyNames, History, RequestCounts, Time, UnitState, UnitView};
 
 use kit::golden::{assert_golden, golden};
 use tempfile::TempDir;
@@ -196,7 +196,7 @@ fn check_reports_to_applianced_in_json() {
         let (code, out, err) = run(&["check", "--json", "--root", dir.root()]);
         assert_eq!(err, "");
         // The result is the exit code, and the numbers of errors and warnings.
-        let report: clusteros_init::control::CheckReport = serde_json::from_str(&out).expect("a report");
+        let report: clusteros_init::units::control::CheckReport = serde_json::from_str(&out).expect("a report");
         (code, report.mistakes.len(), report.warnings.len())
     };
 

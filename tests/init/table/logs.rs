@@ -7,9 +7,9 @@ use std::process::{Child, Command, Stdio};
 use std::thread;
 use std::time::Instant;
 
-use clusteros_init::control::Status;
-use clusteros_init::control::status::{UnitStatus, VERSION};
 use clusteros_init::logd::file::{LogFile, Retention};
+use clusteros_init::units::control::Status;
+use clusteros_init::units::control::status::{UnitStatus, VERSION};
 use tempfile::TempDir;
 
 /// The root of a node with only log files. It is removed when the test ends.

@@ -3,7 +3,7 @@
 use std::io::Write;
 use std::process::{Command, Stdio};
 
-use clusteros_init::unit::keys::KEYS;
+use clusteros_init::units::unit::parser::keys::KEYS;
 
 use crate::ctl::run;
 use kit::golden::assert_golden;

@@ -3,13 +3,13 @@
 use std::process::Command;
 use std::time::Duration;
 
-use clusteros_init::ctl::display::key_help::help;
-use clusteros_init::ctl::display::lint::lint;
-use clusteros_init::unit::attributes::{Attributes, Directory, EnvFile, Limit, UNLIMITED, UserOrGroup};
-use clusteros_init::unit::keys::KEYS;
-use clusteros_init::unit::parser::{MAX_UNITS, parse_table};
-use clusteros_init::unit::signal::RTMIN;
-use clusteros_init::unit::{
+use clusteros_init::base::signal::RTMIN;
+use clusteros_init::initctl::display::key_help::help;
+use clusteros_init::initctl::display::lint::lint;
+use clusteros_init::units::unit::parser::keys::KEYS;
+use clusteros_init::units::unit::parser::{MAX_UNITS, parse_table};
+use clusteros_init::units::unit::table::attributes::{Attributes, Directory, EnvFile, Limit, UNLIMITED, UserOrGroup};
+use clusteros_init::units::unit::{
     Backoff, ExitRule, GiveUp, GiveUpAction, Health, Kill, Kind, Log, Need, Probe, Ready, Restart, Signal, Table,
     UnitId, When,
 };

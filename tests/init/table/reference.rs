@@ -5,8 +5,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use clusteros_init::unit::duration::SYNTAX_HINT;
-use clusteros_init::unit::keys::KEYS;
+use clusteros_init::base::duration::SYNTAX_HINT;
+use clusteros_init::units::unit::parser::keys::KEYS;
 
 use kit::generated::assert_generated;
 

@@ -2,9 +2,9 @@
 
 use std::path::PathBuf;
 
-use clusteros_init::cluster::k3s::stop_budget::{DRAIN_STOP_TIMEOUT, FULL_BUDGET, PODS_STOP_TIMEOUT};
-use clusteros_init::rng::{Rng, SplitMix64};
-use clusteros_init::unit::parser::parse_table;
+use clusteros_init::base::rng::{Rng, SplitMix64};
+use clusteros_init::k3s_policy::stop_budget::{DRAIN_STOP_TIMEOUT, FULL_BUDGET, PODS_STOP_TIMEOUT};
+use clusteros_init::units::unit::parser::parse_table;
 
 /// The shipped unit table.
 fn shipped_text() -> String {
@@ -16,7 +16,7 @@ fn shipped_text() -> String {
 fn the_shipped_table_is_valid_and_in_start_order() {
     let table =
         parse_table(&[("units.toml".to_owned(), shipped_text())]).unwrap_or_else(|errors| panic!("{errors:#?}"));
-    let name = |id: clusteros_init::unit::UnitId| table.units[id.index()].name.as_str();
+    let name = |id: clusteros_init::units::unit::UnitId| table.units[id.index()].name.as_str();
     let order: Vec<&str> = table.order().into_iter().map(name).collect();
     assert_eq!(order, ["identity", "wg0", "gossip", "node-agent", "k3s-pods", "k3s", "k3s-node"]);
 }

@@ -2,9 +2,10 @@
 
 use std::fmt::Write;
 
-use clusteros_init::control::{Mode, meaning};
+use clusteros_init::base::signal;
 use clusteros_init::sys::signal::{FAULTS, MAX_SIGNAL};
-use clusteros_init::unit::{Signal, signal};
+use clusteros_init::units::control::{Mode, meaning};
+use clusteros_init::units::unit::Signal;
 
 use kit::golden::assert_golden;
 

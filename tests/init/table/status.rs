@@ -3,9 +3,9 @@
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use clusteros_init::control::{Node, ReexecCounts, Reload, Status};
-use clusteros_init::ctl::display::status_table;
-use clusteros_init::unit::{
+use clusteros_init::initctl::display::status_table;
+use clusteros_init::units::control::{Node, ReexecCounts, Reload, Status};
+use clusteros_init::units::unit::{
     DependencyNames, ExitReason, Goal, History, Operation, Pid, Reason, RequestCounts, Signal, Time, UnitState,
     UnitView,
 };

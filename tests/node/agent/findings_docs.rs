@@ -1,8 +1,8 @@
 //! Generates the tables of k3s's findings, and fails if a page of findings is out of date.
 
-use clusteros_init::cluster::k3s::catalog::{self, TOPICS};
 use clusteros_init::config::{NodeYaml, joined};
 use clusteros_init::findings::Kind;
+use clusteros_init::k3s_policy::catalog::{self, TOPICS};
 
 use crate::page::examples;
 use kit::generated::assert_generated;

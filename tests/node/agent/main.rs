@@ -5,7 +5,6 @@ mod findings_docs;
 mod host;
 mod invite;
 #[cfg(all(feature = "appliance", feature = "ctl"))]
-mod library;
 mod metrics_docs;
 mod node_yaml_docs;
 mod page;

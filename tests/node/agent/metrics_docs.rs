@@ -1,9 +1,9 @@
 //! Generates the tables of the metrics from what the programs print, and fails if their page is out of date.
 #![cfg(feature = "ctl")]
 
-use clusteros_init::control::{Status, UnitStatus, Usage};
-use clusteros_init::ctl::display::metrics::{METRICS, metrics};
-use clusteros_init::unit::{ExitReason, UnitState};
+use clusteros_init::initctl::display::metrics::{METRICS, metrics};
+use clusteros_init::units::control::{Status, UnitStatus, Usage};
+use clusteros_init::units::unit::{ExitReason, UnitState};
 
 use crate::page::{assert_same, quoted, rows};
 use kit::generated::assert_generated;

@@ -5,10 +5,10 @@ use std::net::UdpSocket;
 use std::thread;
 use std::time::Instant;
 
+use clusteros_init::base::rng::{Rng, SplitMix64};
 use clusteros_init::gossip::wire::crypt::{Key, Keyring};
 use clusteros_init::gossip::wire::message::{Addr, Alive, Dead, Message, Suspect};
 use clusteros_init::gossip::wire::{Layers, packet};
-use clusteros_init::rng::{Rng, SplitMix64};
 
 use crate::cluster::{Agent, Program, cluster};
 use kit::{EVENTUALLY, directory, wait_until};

@@ -5,13 +5,13 @@ use std::future::Future;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use clusteros_init::agent::gossip::{Own, follow, join};
-use clusteros_init::agent::rpc::{Client, Error, Problems};
+use clusteros_init::agent::gossip_client::{Own, follow, join};
 use clusteros_init::cluster::reconciler::Event;
 use clusteros_init::cluster::{LocalNode, Member, Refusal, Status, verify};
 use clusteros_init::gossip::problem::{Cause, JoinFailure, Problem};
 use clusteros_init::mesh::record::{RecordError, Tags};
 use clusteros_init::mesh::{Expelled, Identity, Keyring, Record, Subnet};
+use clusteros_init::node::rpc::{Client, Error, Problems};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{interval, timeout};
 

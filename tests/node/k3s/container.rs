@@ -5,7 +5,7 @@
 
 use std::process::{Command, Stdio};
 
-use clusteros_init::unit::Operation;
+use clusteros_init::units::unit::Operation;
 
 use crate::{IGNORED_FINDINGS, Sandbox};
 use kit::cgroup_tree::{EMPTY, Tree, ask, no_cgroup2, no_controllers, wait_restarted};

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use clusteros_init::cluster::k3s::election::{Ballot, Server, Step, step};
-use clusteros_init::rng::{Rng, SplitMix64};
+use clusteros_init::base::rng::{Rng, SplitMix64};
+use clusteros_init::k3s_policy::election::{Ballot, Server, Step, step};
 
 use crate::Sandbox;
 use kit::need;

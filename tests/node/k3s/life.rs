@@ -4,7 +4,7 @@
 
 use std::time::{Duration, Instant};
 
-use clusteros_init::unit::Operation;
+use clusteros_init::units::unit::Operation;
 
 use crate::{IGNORED_FINDINGS, Sandbox};
 use kit::cgroup_tree::{Tree, ask, no_cgroup2, no_controllers, wait_restarted};

@@ -3,7 +3,7 @@
 //!
 //! Tags: guest
 
-use clusteros_init::unit::Operation;
+use clusteros_init::units::unit::Operation;
 
 use crate::container::{before, node, sandbox};
 use kit::cgroup_tree::{EMPTY, Tree, ask, no_controllers};

@@ -5,7 +5,7 @@
 use std::os::unix::fs::MetadataExt;
 use std::process::Child;
 
-use clusteros_init::cluster::k3s::address_change::ETCD_WAL_DIR;
+use clusteros_init::k3s_policy::address_change::ETCD_WAL_DIR;
 
 use super::{KEY, Sandbox};
 use kit::need;

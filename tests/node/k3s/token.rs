@@ -5,11 +5,11 @@
 use std::fs;
 use std::os::unix::fs::symlink;
 
-use clusteros_init::agent::k3s::exposure;
-use clusteros_init::agent::paths::Paths;
-use clusteros_init::cluster::k3s::exposure::ApiPort;
 use clusteros_init::config::NodeYaml;
+use clusteros_init::k3s::exposure;
+use clusteros_init::k3s_policy::exposure::ApiPort;
 use clusteros_init::mesh::record::Tags;
+use clusteros_init::node::paths::Paths;
 
 use super::Sandbox;
 use super::start::peers;

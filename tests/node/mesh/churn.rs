@@ -10,9 +10,9 @@ use std::process::{Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use clusteros_init::base::rng::{Rng, SplitMix64};
 use clusteros_init::cluster::{Member, Status};
 use clusteros_init::mesh::peers::WgKey;
-use clusteros_init::rng::{Rng, SplitMix64};
 
 use crate::collision::{agreed, join, own, report};
 use crate::namespaces::{Node, no_wireguard, now};

@@ -5,10 +5,10 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use clusteros_init::agent::wg::{EndpointProber, ProbeTarget};
 use clusteros_init::mesh::endpoints::ATTEMPT_SECS;
 use clusteros_init::mesh::peers::{Operation, PeerSpec};
 use clusteros_init::mesh::{Identity, Psk};
+use clusteros_init::network::wg::{EndpointProber, ProbeTarget};
 use tokio::time::timeout;
 
 use crate::collision::join;

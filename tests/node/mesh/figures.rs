@@ -12,11 +12,11 @@ use std::net::IpAddr;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use clusteros_init::agent::wg::{self, Links};
 use clusteros_init::cluster::{LocalNode, Member, Peering, Roster, Status};
 use clusteros_init::mesh::device_cache::apply_operations;
 use clusteros_init::mesh::peers::{IDLE_KEEPALIVE_SECS, Observed, Operation, PeerSpec, WgKey};
 use clusteros_init::mesh::{Expelled, Identity, Keyring, Record, Subnet, address};
+use clusteros_init::network::wg::{self, Links};
 
 use crate::insider;
 use crate::namespaces::{Node, block_on, no_kernel_wireguard};

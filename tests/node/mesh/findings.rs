@@ -1,8 +1,8 @@
 //! Breaks real nodes, and reads what their owner would: `status`, `nodes`, the metrics and the posts.
 
-use clusteros_init::agent::machine::appliance_status;
-use clusteros_init::agent::paths::Paths;
 use clusteros_init::findings::{Finding, Kind, Severity};
+use clusteros_init::node::machine::appliance_status;
+use clusteros_init::node::paths::Paths;
 
 use crate::internet::nft;
 use crate::machine::site::Site;

@@ -4,7 +4,7 @@
 
 use std::net::Ipv4Addr;
 
-use clusteros_init::agent::wg::{Settings, forwarding};
+use clusteros_init::network::wg::{Settings, forwarding};
 use netlink_sys::Socket;
 use netlink_sys::protocols::NETLINK_ROUTE;
 use serde_json::{Value, json};

@@ -3,7 +3,7 @@
 use std::fs::{self, File};
 use std::process::{Command, Stdio};
 
-use clusteros_init::agent::wg::Links;
+use clusteros_init::network::wg::Links;
 use serde_json::Value;
 
 use crate::namespaces::{Node, block_on, no_wireguard};

@@ -6,8 +6,8 @@
 use std::fs;
 use std::time::Duration;
 
-use clusteros_init::cluster::k3s::catalog;
 use clusteros_init::config::auth_key::AuthKey;
+use clusteros_init::k3s_policy::catalog;
 use clusteros_init::upkeep::checks::Check;
 use serde_json::json;
 use sha2::{Digest, Sha256};

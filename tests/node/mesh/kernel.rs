@@ -6,8 +6,8 @@ use std::net::UdpSocket;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use clusteros_init::agent::wg::Links;
 use clusteros_init::mesh::Identity;
+use clusteros_init::network::wg::Links;
 use zeroize::Zeroizing;
 
 use crate::namespaces::{Node, block_on, no_kernel_wireguard, no_own_machine, now};

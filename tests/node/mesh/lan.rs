@@ -5,8 +5,8 @@
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
-use clusteros_init::agent::wg::Links;
 use clusteros_init::cluster::{Member, Status};
+use clusteros_init::network::wg::Links;
 
 use crate::namespaces::{Node, block_on, no_wireguard};
 use crate::roaming::try_members;

@@ -44,9 +44,9 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
-use clusteros_init::agent::machine::appliance_status;
-use clusteros_init::agent::paths::Paths;
 use clusteros_init::findings::Kind;
+use clusteros_init::node::machine::appliance_status;
+use clusteros_init::node::paths::Paths;
 
 use crate::namespaces::no_wireguard;
 use crate::running_node::Process;

@@ -12,10 +12,10 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use base::UnixTime;
-use clusteros_init::agent::wg::{self, Device, Links, Settings};
 use clusteros_init::mesh::endpoints::EndpointSelector;
 use clusteros_init::mesh::peers::{Observed, Operation, PeerSpec, WgKey, diff};
 use clusteros_init::mesh::{Identity, Psk};
+use clusteros_init::network::wg::{self, Device, Links, Settings};
 use kit::network::{Namespace, no_network};
 use zeroize::Zeroizing;
 
@@ -364,7 +364,7 @@ impl Node {
     }
 
     /// Creates the interface with these settings, as another program would.
-    pub fn up_as(&self, settings: &Settings) -> Result<(), clusteros_init::agent::Failure> {
+    pub fn up_as(&self, settings: &Settings) -> Result<(), clusteros_init::node::Failure> {
         self.namespace.enter(|| wg::up(settings, false))
     }
 

@@ -182,7 +182,7 @@ fn a_mesh_that_overlaps_the_host() {
 
     node.namespace.enter(|| {
         crate::namespaces::block_on(async {
-            let links = clusteros_init::agent::wg::Links::open().expect("rtnetlink");
+            let links = clusteros_init::network::wg::Links::open().expect("rtnetlink");
             let link = links.find("wire").await.expect("links").expect("the wire");
             links.add_address(link.index, Ipv4Addr::new(10, 42, 7, 5).into(), 24).await.expect("an address");
         });

@@ -5,9 +5,9 @@
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
-use clusteros_init::agent::wg::{Links, Mode};
 use clusteros_init::mesh::Psk;
 use clusteros_init::mesh::peers::{ObservedPeer, Operation, PeerSpec, WgKey};
+use clusteros_init::network::wg::{Links, Mode};
 use zeroize::Zeroizing;
 
 use crate::namespaces::{Node, block_on, no_wireguard};

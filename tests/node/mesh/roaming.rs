@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use clusteros_init::agent::rpc::Client;
-use clusteros_init::agent::wg::Links;
 use clusteros_init::cluster::{Member, Status};
+use clusteros_init::network::wg::Links;
+use clusteros_init::node::rpc::Client;
 use rtnetlink::LinkBridge;
 
 use crate::churn::{loss, no_loss};

@@ -12,7 +12,7 @@ use std::sync::{Arc, mpsc};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use clusteros_init::agent::wg::Links;
+use clusteros_init::network::wg::Links;
 use serde_json::{Value, json};
 
 use crate::namespaces::{block_on, receive};

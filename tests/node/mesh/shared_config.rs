@@ -4,8 +4,8 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
-use clusteros_init::agent::machine::shared_config;
-use clusteros_init::agent::paths::Paths;
+use clusteros_init::node::machine::shared_config;
+use clusteros_init::node::paths::Paths;
 
 use crate::cluster::Cluster;
 use crate::machine::TURNS_TIMEOUT;

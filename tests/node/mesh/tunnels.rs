@@ -4,9 +4,9 @@
 
 use std::process::Command;
 
-use clusteros_init::agent::wg::{Links, Mode};
 use clusteros_init::mesh::Psk;
 use clusteros_init::mesh::peers::{Operation, PeerSpec};
+use clusteros_init::network::wg::{Links, Mode};
 
 use crate::namespaces::{Node, block_on, no_wireguard};
 use kit::need;
@@ -173,7 +173,7 @@ fn reconciling_keeps_the_endpoint_of_a_peer_that_has_roamed() {
 
     two.namespace.enter(|| {
         crate::namespaces::block_on(async {
-            let links = clusteros_init::agent::wg::Links::open().expect("rtnetlink");
+            let links = clusteros_init::network::wg::Links::open().expect("rtnetlink");
             let far = links.find("far").await.expect("links").expect("the end of the wire").index;
             links.set_address(far, "192.0.2.3".parse().expect("an address"), 24).await.expect("another address");
         });
@@ -333,7 +333,7 @@ fn creating_the_link_wakes_a_subscriber() {
     let node = Node::new();
     let woken = node.namespace.enter(|| {
         crate::namespaces::block_on(async {
-            let mut changes = clusteros_init::agent::wg::changes(&node.interface).await.expect("a subscription");
+            let mut changes = clusteros_init::network::wg::changes(&node.interface).await.expect("a subscription");
             let (_agent, _) = node.up();
             tokio::time::timeout(SOON, changes.next()).await
         })
@@ -357,7 +357,7 @@ fn the_process_in_user_space_ends_when_told_and_when_it_lost_its_link() {
     let (mut agent, _) = node.up_in_user_space();
     node.namespace.enter(|| {
         crate::namespaces::block_on(async {
-            let links = clusteros_init::agent::wg::Links::open().expect("rtnetlink");
+            let links = clusteros_init::network::wg::Links::open().expect("rtnetlink");
             let link = links.find(&node.interface).await.expect("links").expect("the link");
             links.delete(link.index).await.expect("deleted");
         });

@@ -3,7 +3,7 @@
 use std::fs;
 use std::net::{IpAddr, UdpSocket};
 
-use clusteros_init::agent::wg::{Links, forwarding};
+use clusteros_init::network::wg::{Links, forwarding};
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
 

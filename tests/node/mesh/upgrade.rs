@@ -8,8 +8,8 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clusteros_init::agent::rpc::Client;
 use clusteros_init::gossip::node::UPGRADE_QUERY;
+use clusteros_init::node::rpc::Client;
 use serde_json::{Value, json};
 
 use crate::machine::site::Site;

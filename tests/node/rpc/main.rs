@@ -8,7 +8,7 @@ mod node;
 mod transcript;
 
 use clusteros_init::gossip::rpc::{Secret, Session};
-use clusteros_init::unit::Time;
+use clusteros_init::units::unit::Time;
 use kit::msgpack_value::Value;
 use node::Node;
 use transcript::{RecordedObject, Side};

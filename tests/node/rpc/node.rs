@@ -7,7 +7,7 @@ use clusteros_init::gossip::swim::Record;
 use clusteros_init::gossip::wire::coordinate::Coordinate;
 use clusteros_init::gossip::wire::message::Addr;
 use clusteros_init::gossip::wire::tags::{self, Tags};
-use clusteros_init::unit::Time;
+use clusteros_init::units::unit::Time;
 
 use kit::msgpack_value::Value;
 

@@ -1,6 +1,6 @@
 //! Packets that no member sends: random bytes, random bytes in the form of msgpack, and damaged copies of real packets.
 
-use clusteros_init::rng::{Rng, SplitMix64};
+use clusteros_init::base::rng::{Rng, SplitMix64};
 
 pub struct PacketGenerator(SplitMix64);
 

@@ -1,8 +1,8 @@
 //! The fuzz target for the files of `initctl run`.
 
-use clusteros_init::ctl::import::host::{Context, Helper, Host};
-use clusteros_init::ctl::import::translate;
-use clusteros_init::unit::parse_table;
+use clusteros_init::initctl::import::host::{Context, Helper, Host};
+use clusteros_init::initctl::import::translate;
+use clusteros_init::units::unit::parse_table;
 
 /// Translates the bytes as a `supervisord.conf`, a Procfile and a crontab. The bytes after a zero are the content of
 /// every other file. No text may break the syntax of the table, add a unit to it, or reach a terminal unescaped.

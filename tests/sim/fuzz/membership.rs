@@ -10,13 +10,13 @@ use std::sync::{Arc, LazyLock};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
+use clusteros_init::base::rng::{Rng, SplitMix64};
 use clusteros_init::cluster::membership::{
     Action, Command, Event, Generator, Membership, Secret, Setup, Stored, TAG, TAG_VALUE,
 };
 use clusteros_init::cluster::reconciler::Now;
 use clusteros_init::cluster::{Member, Status};
 use clusteros_init::mesh::{Identity, Record, Subnet, address, sealed};
-use clusteros_init::rng::{Rng, SplitMix64};
 use serde_json::{Value, json};
 
 const REQUEST: u8 = 1;

@@ -3,14 +3,14 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use clusteros_init::base::rng::Rng;
 use clusteros_init::gossip::node::{Action, ConnectionId, Event, Node, NodeConfig};
 use clusteros_init::gossip::rpc::Secret;
 use clusteros_init::gossip::serf::{Config, SnapshotState};
 use clusteros_init::gossip::swim::LAN;
 use clusteros_init::gossip::wire::message::Addr;
 use clusteros_init::gossip::wire::tags::Tags;
-use clusteros_init::rng::Rng;
-use clusteros_init::unit::Time;
+use clusteros_init::units::unit::Time;
 
 /// A seeded linear congruential generator.
 struct Lcg(u64);

@@ -28,15 +28,15 @@ mod wire;
 
 use std::time::Duration;
 
-use clusteros_init::control::request;
-use clusteros_init::ctl::display::{calendar, excerpt};
+use clusteros_init::base::text::pattern::{is_pattern, matches_pattern};
+use clusteros_init::base::{duration, signal, text};
+use clusteros_init::initctl::display::{calendar, excerpt};
 use clusteros_init::logd::line::{Item, LineSplitter, MAX_LINE_BYTES};
-use clusteros_init::logs::line;
-use clusteros_init::text;
-use clusteros_init::text::pattern::{is_pattern, matches_pattern};
-use clusteros_init::unit::{
-    Event, Goal, Machine, Notice, Options, Snapshot, Table, Time, account, duration, env_file, notify, parser, signal,
-    size,
+use clusteros_init::units::control::request;
+use clusteros_init::units::logs::line;
+use clusteros_init::units::unit::parser::size;
+use clusteros_init::units::unit::{
+    Event, Goal, Machine, Notice, Options, Snapshot, Table, Time, account, env_file, notify, parser,
 };
 
 use kit::random_source::RandomSource;
@@ -189,8 +189,8 @@ pub fn values(bytes: &[u8]) {
         assert_eq!(calendar::parse(&calendar::format_time(moment), 0), Some(moment / 1000 * 1000));
     }
 
-    let exit = clusteros_init::unit::ExitReason::from_notation(&text);
-    assert_eq!(clusteros_init::unit::ExitReason::from_notation(&exit.notation()), exit);
+    let exit = clusteros_init::units::unit::ExitReason::from_notation(&text);
+    assert_eq!(clusteros_init::units::unit::ExitReason::from_notation(&exit.notation()), exit);
 
     let (pattern, name) = text.split_once('\n').unwrap_or((&text, "web.service"));
     assert!(matches_pattern(&format!("*{name}*"), &format!("{pattern}{name}{pattern}")) || is_pattern(name));

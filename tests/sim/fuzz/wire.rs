@@ -1,12 +1,12 @@
 //! Decodes arbitrary bytes with gossip's decoders, and checks that encoding and decoding again gives the same result.
 
+use clusteros_init::base::rng::Rng;
 use clusteros_init::gossip::wire::coordinate::Coordinate;
 use clusteros_init::gossip::wire::crypt::{Key, Keyring};
 use clusteros_init::gossip::wire::message::Message;
 use clusteros_init::gossip::wire::serf::SerfMessage;
 use clusteros_init::gossip::wire::stream::{Incoming, Reply, Request};
 use clusteros_init::gossip::wire::{Layers, Refusal, packet, tags};
-use clusteros_init::rng::Rng;
 
 /// A generator that always returns the same number, for nonces.
 struct ConstantRng;

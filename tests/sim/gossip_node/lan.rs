@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use clusteros_init::base::rng::{Rng, SplitMix64};
 use clusteros_init::gossip::node::NodeConfig;
 use clusteros_init::gossip::serf::Status;
-use clusteros_init::rng::{Rng, SplitMix64};
 
 use kit::gossip_world::{World, keyring, name};
 

@@ -8,13 +8,13 @@ mod problems;
 
 use std::time::Duration;
 
+use clusteros_init::base::rng::{Rng, SplitMix64};
 use clusteros_init::gossip::node::{Action, Event, MAX_INBOUND_STREAMS, Node, NodeConfig};
 use clusteros_init::gossip::rpc::Secret;
 use clusteros_init::gossip::serf::Status;
 use clusteros_init::gossip::wire::message::{Alive, Message, Ping, VSN};
 use clusteros_init::gossip::wire::stream::Request;
 use clusteros_init::gossip::wire::{Layers, packet};
-use clusteros_init::rng::{Rng, SplitMix64};
 use kit::gossip_world::{World, address, keyring, name};
 use zeroize::Zeroizing;
 

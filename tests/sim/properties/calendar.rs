@@ -2,8 +2,8 @@
 
 use std::sync::LazyLock;
 
-use clusteros_init::jobs::Schedule;
-use clusteros_init::jobs::schedule::Times;
+use clusteros_init::units::jobs::Schedule;
+use clusteros_init::units::jobs::schedule::Times;
 use proptest::prelude::{Strategy, prop_assert, prop_assert_eq, prop_oneof, proptest};
 use proptest::sample::select;
 

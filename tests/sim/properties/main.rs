@@ -11,9 +11,11 @@ mod targets;
 use std::ffi::CString;
 use std::time::Duration;
 
-use clusteros_init::control::request;
-use clusteros_init::unit::keys::KEYS;
-use clusteros_init::unit::{Notice, Operation, Request, UnitId, duration, env_file, notify, parser, size};
+use clusteros_init::base::duration;
+use clusteros_init::units::control::request;
+use clusteros_init::units::unit::parser::keys::KEYS;
+use clusteros_init::units::unit::parser::size;
+use clusteros_init::units::unit::{Notice, Operation, Request, UnitId, env_file, notify, parser};
 use proptest::collection::vec;
 use proptest::prelude::{Just, ProptestConfig, Strategy, any, prop_assert, prop_assert_eq, prop_oneof, proptest};
 use proptest::sample::{Index, select};

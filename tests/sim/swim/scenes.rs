@@ -3,9 +3,9 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
+use clusteros_init::base::rng::Rng;
 use clusteros_init::gossip::swim::State;
-use clusteros_init::rng::Rng;
-use clusteros_init::unit::Time;
+use clusteros_init::units::unit::Time;
 
 use super::uplinks::{Uplinks, home};
 use super::world::{Change, LogEntry, Traffic, World};

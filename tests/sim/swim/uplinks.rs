@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use clusteros_init::unit::Time;
+use clusteros_init::units::unit::Time;
 
 /// 512 kbit/s.
 const BYTES_PER_SECOND: f64 = 64_000.0;

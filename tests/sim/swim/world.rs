@@ -6,14 +6,14 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use clusteros_init::base::rng::{Rng, SplitMix64};
 use clusteros_init::gossip::Name;
 use clusteros_init::gossip::swim::{
     Action, Config, Delegate, Event, LAN, Local, Notice, Outcome, Profile, Record, State, Swim,
 };
 use clusteros_init::gossip::wire::message::{Addr, Message, VSN};
 use clusteros_init::gossip::wire::push_pull::PushPull;
-use clusteros_init::rng::{Rng, SplitMix64};
-use clusteros_init::unit::Time;
+use clusteros_init::units::unit::Time;
 
 use super::uplinks::Uplinks;
 

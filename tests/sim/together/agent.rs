@@ -5,6 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use clusteros_init::base::rng::{Rng, SplitMix64};
 use clusteros_init::cluster::Reconciler;
 use clusteros_init::cluster::membership::{self, Configured, Generator, Reply, Secret, Setup, Stored};
 use clusteros_init::cluster::reconciler::{Action, Discovery, Event, Host, Now, OwnRecord};
@@ -14,8 +15,7 @@ use clusteros_init::gossip::{Name, node};
 use clusteros_init::mesh::peers::{NAT_KEEPALIVE_SECS, Operation};
 use clusteros_init::mesh::record::Tags;
 use clusteros_init::mesh::{Expelled, Identity, Keyring, Subnet, WgKey, ula};
-use clusteros_init::rng::{Rng, SplitMix64};
-use clusteros_init::unit::Time;
+use clusteros_init::units::unit::Time;
 
 use super::client::Call;
 use super::cluster::Cluster;

@@ -5,6 +5,7 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use clusteros_init::base::rng::{Rng, SplitMix64};
 use clusteros_init::cluster::membership::{Command, Refused, Secret};
 use clusteros_init::cluster::reconciler;
 use clusteros_init::gossip::Name;
@@ -13,8 +14,7 @@ use clusteros_init::gossip::serf::Status;
 use clusteros_init::gossip::swim::{LAN, Profile};
 use clusteros_init::mesh::record::Tags;
 use clusteros_init::mesh::{Identity, Subnet};
-use clusteros_init::rng::{Rng, SplitMix64};
-use clusteros_init::unit::Time;
+use clusteros_init::units::unit::Time;
 
 use super::agent::{Agent, Disk, START_UNIX_SECS, TURN_INTERVAL, clocks, ring_of};
 use super::direct::InFlight;

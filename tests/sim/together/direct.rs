@@ -3,11 +3,11 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use clusteros_init::base::rng::Rng;
 use clusteros_init::cluster::membership::{Event, NoResponse, Ticket};
 use clusteros_init::cluster::reconciler;
 use clusteros_init::mesh::sealed;
-use clusteros_init::rng::Rng;
-use clusteros_init::unit::Time;
+use clusteros_init::units::unit::Time;
 
 use super::cluster::Cluster;
 use super::journal::{JournalEntry, expelled_by, open};

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use clusteros_init::base::rng::{Rng, SplitMix64};
 use clusteros_init::gossip::node::Event;
 use clusteros_init::gossip::serf::Status;
-use clusteros_init::rng::{Rng, SplitMix64};
-use clusteros_init::unit::Time;
+use clusteros_init::units::unit::Time;
 
 use crate::{number, seed};
 use kit::gossip_world::{World, address};

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
+use clusteros_init::base::rng::Rng;
 use clusteros_init::cluster::reconciler::{Event, socket};
-use clusteros_init::rng::Rng;
 
 use crate::agent::{GOSSIP_PORT, clocks, primary};
 use crate::cluster::Cluster;

@@ -2,13 +2,13 @@
 
 use std::collections::VecDeque;
 
+use clusteros_init::base::rng::Rng;
 use clusteros_init::cluster::alerts::journal::Item;
 use clusteros_init::cluster::alerts::machine::{Action, Event};
 use clusteros_init::cluster::alerts::message::{Health, Message};
 use clusteros_init::cluster::alerts::post::Outcome;
 use clusteros_init::cluster::alerts::view::{Member, Presence, View};
 use clusteros_init::cluster::summary::{SharedConfig, Summary};
-use clusteros_init::rng::Rng;
 
 use crate::calendar::MACHINES;
 use crate::machine::{NAMES, index};

@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use clusteros_init::cluster::k3s::Role;
-use clusteros_init::cluster::k3s::transition::{EncryptionKeys, Objection, Setup, Transition, judge};
-use clusteros_init::cluster::k3s::version::Version;
+use clusteros_init::base::rng::Rng;
 use clusteros_init::config::k3s_binary::Checksum;
 use clusteros_init::findings::Finding;
-use clusteros_init::rng::Rng;
+use clusteros_init::k3s_policy::Role;
+use clusteros_init::k3s_policy::transition::{EncryptionKeys, Objection, Setup, Transition, judge};
+use clusteros_init::k3s_policy::version::Version;
 use clusteros_init::upkeep::k3s_binary::trial::Trial;
 use clusteros_init::upkeep::k3s_binary::{self, Action, Facts, Fault, Keeper, Origin, Service, Switch};
 use clusteros_init::upkeep::lease::{Reason, Urgency};

@@ -5,7 +5,7 @@ use std::time::Duration;
 use base::UnixTime;
 use clusteros_init::cluster::alerts::machine::Alerts;
 use clusteros_init::cluster::alerts::view::Presence;
-use clusteros_init::cluster::k3s::renewal::Renewal;
+use clusteros_init::k3s_policy::renewal::Renewal;
 use clusteros_init::upkeep::judge::Judge;
 use clusteros_init::upkeep::lease::Register;
 use clusteros_init::upkeep::settings::change::State;

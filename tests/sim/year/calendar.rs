@@ -2,8 +2,8 @@
 
 use std::ops::Range;
 
-use clusteros_init::logs::line::date;
-use clusteros_init::rng::{Rng, SplitMix64};
+use clusteros_init::base::rng::{Rng, SplitMix64};
+use clusteros_init::units::logs::line::date;
 use clusteros_init::upkeep::upgrade::{Architecture, Version};
 
 use crate::owner::Edit;

@@ -16,9 +16,8 @@ use clusteros_init::upkeep::settings::shared_config::follower::{Facts, Step};
 use clusteros_init::upkeep::settings::shared_config::history::{Chain, Cluster, History};
 use clusteros_init::upkeep::settings::shared_config::link::{Digest, Link};
 use clusteros_init::upkeep::settings::shared_config::peers::{Peer, Phase, Report};
-use clusteros_init::upkeep::upgrade::channel_settings;
-use clusteros_init::upkeep::upgrade::scheduler;
 use clusteros_init::upkeep::upgrade::window::OwnWindow;
+use clusteros_init::upkeep::upgrade::{channel_settings, scheduler};
 
 use crate::audit::Cause;
 use crate::binary::{self, Build};

@@ -3,13 +3,13 @@
 use std::net::Ipv4Addr;
 
 use base::{Time, UnixTime};
-use clusteros_init::cluster::k3s::condition::Condition;
-use clusteros_init::cluster::k3s::removal::quorum::{self, EtcdMember};
-use clusteros_init::cluster::k3s::renewal::certificates::{Certificate, Certificates, Validity};
-use clusteros_init::cluster::k3s::renewal::legacy_lock::{Cluster, Lock};
-use clusteros_init::cluster::k3s::renewal::{Facts, Step, Surroundings};
-use clusteros_init::cluster::k3s::{Role, api};
-use clusteros_init::rng::Rng;
+use clusteros_init::base::rng::Rng;
+use clusteros_init::k3s_policy::condition::Condition;
+use clusteros_init::k3s_policy::removal::quorum::{self, EtcdMember};
+use clusteros_init::k3s_policy::renewal::certificates::{Certificate, Certificates, Validity};
+use clusteros_init::k3s_policy::renewal::legacy_lock::{Cluster, Lock};
+use clusteros_init::k3s_policy::renewal::{Facts, Step, Surroundings};
+use clusteros_init::k3s_policy::{Role, api};
 use clusteros_init::upkeep::lease::{Reason, Urgency};
 use clusteros_init::upkeep::upgrade::pod_evidence::{Observation, Pods};
 

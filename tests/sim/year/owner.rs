@@ -1,6 +1,6 @@
 //! The owner's edits of cluster.yaml. A byte stands for an SSH key.
 
-use clusteros_init::rng::Rng;
+use clusteros_init::base::rng::Rng;
 use clusteros_init::upkeep::settings::change::CONFIRM_TIMEOUT_SECONDS;
 use clusteros_init::upkeep::settings::shared_config::authoring::{self, Draft};
 use clusteros_init::upkeep::settings::shared_config::link::{Link, Statement};

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use base::UnixTime;
-use clusteros_init::cluster::k3s::inspection::workloads::{Moment, Workloads};
-use clusteros_init::cluster::k3s::warnings::{Members, Objects};
 use clusteros_init::findings::{Finding, Kind};
+use clusteros_init::k3s_policy::inspection::workloads::{Moment, Workloads};
+use clusteros_init::k3s_policy::warnings::{Members, Objects};
 use serde_json::{from_value, json};
 
 use crate::calendar::Defect;

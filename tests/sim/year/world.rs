@@ -5,10 +5,10 @@ use std::fmt::Display;
 use std::ops::Range;
 
 use base::UnixTime;
+use clusteros_init::base::rng::{Rng, SplitMix64};
 use clusteros_init::cluster::alerts::view::Presence;
-use clusteros_init::cluster::k3s::renewal::legacy_lock::Lock;
-use clusteros_init::logs::line::stamp;
-use clusteros_init::rng::{Rng, SplitMix64};
+use clusteros_init::k3s_policy::renewal::legacy_lock::Lock;
+use clusteros_init::units::logs::line::stamp;
 use clusteros_init::upkeep::upgrade::{BootEntry, Version};
 
 use crate::alerts::Inbox;

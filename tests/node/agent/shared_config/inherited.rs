@@ -1,11 +1,11 @@
 //! Tests which values of node.yaml yield to cluster.yaml, and what a machine stores for an image that does not read it.
 
-use clusteros_init::agent::machine::shared_config;
-use clusteros_init::agent::paths::Paths;
 use clusteros_init::appliance::reset;
 use clusteros_init::cluster::membership::{Secret, Stored};
 use clusteros_init::config::shared_config::Layer;
 use clusteros_init::config::{NodeYaml, inherited, joined, tree};
+use clusteros_init::node::machine::shared_config;
+use clusteros_init::node::paths::Paths;
 use clusteros_init::upkeep::settings::change::State;
 use clusteros_init::upkeep::settings::difference::Difference;
 use clusteros_init::upkeep::settings::origins;

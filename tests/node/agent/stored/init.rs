@@ -5,9 +5,9 @@ use std::os::fd::IntoRawFd;
 use std::os::unix::fs::FileExt;
 use std::process::Command;
 
-use clusteros_init::logs::start_index;
 use clusteros_init::sys::program::snapshot_memfd::SnapshotFile;
-use clusteros_init::unit::{Snapshot, Table, Time, UnitState, parse_table};
+use clusteros_init::units::logs::start_index;
+use clusteros_init::units::unit::{Snapshot, Table, Time, UnitState, parse_table};
 
 use super::Release;
 

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use base::UnixTime;
-use clusteros_init::agent::machine::{shared_config, soak_state, upgrade_state};
-use clusteros_init::agent::paths::Paths;
 use clusteros_init::config::NodeYaml;
 use clusteros_init::config::install::Permission;
+use clusteros_init::node::machine::{shared_config, soak_state, upgrade_state};
+use clusteros_init::node::paths::Paths;
 use clusteros_init::upkeep::checks::Check;
 use clusteros_init::upkeep::disk_takeover;
 use clusteros_init::upkeep::settings::checked_trial::{CheckedTrial, Subject, Unproven};

@@ -11,7 +11,7 @@ mod machine;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use clusteros_init::agent::paths::Paths;
+use clusteros_init::node::paths::Paths;
 use node::files::json::JsonFile;
 use serde::Serialize;
 use serde::de::DeserializeOwned;

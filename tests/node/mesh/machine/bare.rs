@@ -6,9 +6,9 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::Stdio;
 
-use clusteros_init::agent::machine::config_state::Lock;
-use clusteros_init::agent::machine::{appliance_status, shared_config};
-use clusteros_init::agent::paths::Paths;
+use clusteros_init::node::machine::config_state::Lock;
+use clusteros_init::node::machine::{appliance_status, shared_config};
+use clusteros_init::node::paths::Paths;
 use clusteros_init::upkeep::machine_status::Disks;
 use clusteros_init::upkeep::settings::change::Step;
 

@@ -6,10 +6,10 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use clusteros_init::agent::machine::config_state::Lock;
-use clusteros_init::agent::machine::{appliance_status, shared_config};
-use clusteros_init::agent::paths::Paths;
 use clusteros_init::config::NodeYaml;
+use clusteros_init::node::machine::config_state::Lock;
+use clusteros_init::node::machine::{appliance_status, shared_config};
+use clusteros_init::node::paths::Paths;
 use clusteros_init::upkeep::machine_status::Disks;
 use clusteros_init::upkeep::settings::change::State;
 use nix::time::{ClockId, clock_gettime};

@@ -7,8 +7,8 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 use std::{fs, thread};
 
-use clusteros_init::agent::machine::shared_config::{history, history_path};
-use clusteros_init::agent::paths::Paths;
+use clusteros_init::node::machine::shared_config::{history, history_path};
+use clusteros_init::node::paths::Paths;
 
 use crate::cluster::Cluster;
 use crate::machine::bare::{boot, install, publish, publish_disks, set_clock};

@@ -1,7 +1,7 @@
 //! Random stories of a server and two homes on slow uplinks. When a disturbance ends, the traffic must return to its
 //! level at rest. `CONGESTION_RUNS` sets the number of stories.
 
-use clusteros_init::rng::{Rng, SplitMix64};
+use clusteros_init::base::rng::{Rng, SplitMix64};
 
 use super::network::Nat;
 use super::sites::{STEP_MS, Sites};

@@ -4,12 +4,12 @@ use std::collections::VecDeque;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
+use clusteros_init::base::rng::{Rng, SplitMix64};
 use clusteros_init::cluster::pathfinder::{Message, Note, Path, Route};
 use clusteros_init::cluster::reconciler::{self, Action, Event, Now, socket};
 use clusteros_init::cluster::{Member, Status, membership};
 use clusteros_init::mesh::peers::Observed;
-use clusteros_init::rng::{Rng, SplitMix64};
-use clusteros_init::unit::Time;
+use clusteros_init::units::unit::Time;
 
 use super::network::{Host, Nat, Network, Router, WIREGUARD_PORT};
 use crate::agent::{Agent, Disk, GOSSIP_PORT, clocks};

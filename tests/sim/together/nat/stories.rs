@@ -1,6 +1,6 @@
 //! Random stories of two servers and three homes. `NAT_RUNS` sets their number, and `NAT_FIRST` the seed of the first.
 
-use clusteros_init::rng::{Rng, SplitMix64};
+use clusteros_init::base::rng::{Rng, SplitMix64};
 
 use super::network::Nat;
 use super::sites::{Fault, Sites};

@@ -1,7 +1,7 @@
 //! Damages the `membership.json` of a node.
 
+use clusteros_init::base::rng::Rng;
 use clusteros_init::cluster::membership::Stored;
-use clusteros_init::rng::Rng;
 
 use super::scenario::Scenario;
 use crate::regression::Regression;

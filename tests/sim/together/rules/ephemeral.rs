@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use clusteros_init::base::rng::Rng;
 use clusteros_init::cluster::Status;
 use clusteros_init::gossip::node::Event;
-use clusteros_init::rng::Rng;
 
 use super::scenario::{Outcome, Scenario};
 use crate::MINUTE;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use clusteros_init::cluster::membership::Standing;
 use clusteros_init::mesh::NodeId;
 use clusteros_init::mesh::keyring::Fingerprint;
-use clusteros_init::unit::Time;
+use clusteros_init::units::unit::Time;
 
 use super::scenario::{Outcome, Scenario, Violation};
 use crate::journal::{Barrier, Held, JournalEntry};

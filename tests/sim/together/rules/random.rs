@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use clusteros_init::base::rng::{Rng, SplitMix64};
 use clusteros_init::cluster::KeyStep;
 use clusteros_init::cluster::membership::Secret;
-use clusteros_init::rng::{Rng, SplitMix64};
 
 use super::scenario::{Outcome, Scenario};
 use super::steps::ROTATIONS_PER_SUMMARY;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use clusteros_init::cluster::membership::{Secret, Standing, Status};
 use clusteros_init::mesh::NodeId;
-use clusteros_init::unit::Time;
+use clusteros_init::units::unit::Time;
 
 use super::oracle::Oracle;
 use super::thief::Thief;

@@ -1,8 +1,8 @@
 //! The steps of a scenario: the owner's commands, faults, and a thief's attacks.
 
+use clusteros_init::base::rng::Rng;
 use clusteros_init::cluster::KeyStep;
 use clusteros_init::cluster::membership::{Command, Configured, Refused, Reply, Secret};
-use clusteros_init::rng::Rng;
 
 use super::scenario::{Newcomer, Outcome, Scenario, Violation};
 use super::thief::Thief;

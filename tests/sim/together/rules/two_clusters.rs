@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use clusteros_init::base::rng::Rng;
 use clusteros_init::cluster::membership::{Command, Configured, Secret, Standing};
-use clusteros_init::rng::Rng;
 
 use super::scenario::{Outcome, Scenario, Violation};
 use super::steps::ROTATIONS_PER_SUMMARY;

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use clusteros_init::rng::{Rng, SplitMix64};
+use clusteros_init::base::rng::{Rng, SplitMix64};
 use clusteros_init::upkeep::settings::shared_config::history::Chain;
 use clusteros_init::upkeep::settings::shared_config::link::{Link, Statement, digest_of, signers_of};
 

@@ -1,7 +1,7 @@
 //! Which node sends, and that each fault is reported once.
 
+use clusteros_init::base::rng::Rng;
 use clusteros_init::cluster::alerts::journal::MAX_ENTRIES;
-use clusteros_init::rng::Rng;
 
 use super::{Finding, Kind, MINUTE, News, Outcome, Presence, SETTINGS, Settings, World, failed, full_disk, index};
 
