@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Upgrades a machine of 0.1.0c with a file that its owner's login key has signed, by the commands of version-0.1.0.md.
+# Upgrades a machine of 0.1.0c with a file that its owner's login key has signed, by the commands of older-disks.md.
 #
 # LAB_BIN and RELEASED_BIN are as for released.sh.
 # Prints `ok NAME`, `not ok NAME: why` or `skipped NAME: why` for each check, and the totals as the last line.
@@ -27,7 +27,7 @@ start() {
 }
 
 upgrades() {
-    read_guide development/version-0.1.0 'Signing for 0.1.0'
+    read_guide older-disks 'Signing for 0.1.0'
     type_own upgrade.pub in_lan || return
 
     inside node-agent upgrade "$url" || return

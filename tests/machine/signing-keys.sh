@@ -63,7 +63,7 @@ installs_from_the_channel() {
 first_key() {
     mkfifo "$run"/monitor.{in,out} || return
     set_up_home || return
-    read_guide development/building 'Upgrade files' || return
+    read_guide reference/building 'Upgrade files' || return
     builds genpkey image 0 || return
     # The later builds are offline, because Debian may publish a fix during this test.
     export APPLIANCE_OFFLINE=yes
@@ -114,7 +114,7 @@ replaces_a_lost_key() {
     read_guide channel 'Make a channel' || return
     type_own genpkey at_home || return
     cp "$run/new.upgrade" "$home/release.upgrade" || return
-    read_guide development/building 'Upgrade files' || return
+    read_guide reference/building 'Upgrade files' || return
     type_own 'pkeyutl -sign' at_home || return
     distrusts "$home/own.upgrade" || return
 

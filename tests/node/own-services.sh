@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Changes a Debian host from service files of its owner to the package, with the commands of upgrade-notes.md. It must
+# Changes a Debian host from service files of its owner to the package, with the commands of CHANGELOG.md. It must
 # stay the same node. It needs root and debootstrap.
 #
 #   LAB_BIN=DIR tests/node/own-services.sh     DIR holds the built programs
@@ -57,7 +57,7 @@ change_to_the_package() {
     before=$(identity) || return
     cp "${PACKAGES:-$repo/target/release-draft}"/clusteros-node_*.deb "$scratch/pc/root/" || return
 
-    read_guide ./upgrade-notes 'From systemd services of your own to the Debian package'
+    read_guide ../../CHANGELOG '0.1.0 - 2026-12-27'
     follow 'apt install' on_host pc || return
     on_host pc rm /etc/systemd/system/{GOSSIP,AGENT,WG0}.service /usr/local/bin/{node-agent,gossipd} || return
 

@@ -10,7 +10,7 @@
 //! - [`pathfinder`] finds a path to each peer behind NAT: direct, by hole punching, or through a relay.
 //! - [`alerts`] decides which node tells the owner about a fault, and when.
 //!
-//! `docs/development/cluster-design.md` covers partitions, reboots, tunnels and paths.
+//! `src/design/cluster.md` covers partitions, reboots, tunnels and paths.
 #![forbid(unsafe_code)]
 
 mod address_conflict;

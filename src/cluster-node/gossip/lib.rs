@@ -10,7 +10,7 @@
 //! | [`problem`] | typed reasons why nodes cannot communicate, which `node-agent status` explains |
 //! | [`node`] | one state machine that combines these layers, and that `gossipd` drives |
 //!
-//! Every table and queue is bounded, whatever other nodes send. `docs/development/cluster-design.md` lists the
+//! Every table and queue is bounded, whatever other nodes send. `src/design/cluster.md` lists the
 //! differences from Serf, and the added RPC requests.
 #![forbid(unsafe_code)]
 

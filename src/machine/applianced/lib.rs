@@ -8,7 +8,7 @@
 //!
 //! 1. The firmware starts GRUB, under UEFI through shim. GRUB boots the newest entry that is good or has attempts left:
 //!    a kernel and an initramfs on the ESP. The root file system stays in memory. Older disks have systemd-boot; see
-//!    `src/docs/development/boot-loader.md`.
+//!    `src/design/boot-loader.md`.
 //! 2. `/init` is `applianced`. It makes the root a mount of its own, because `pivot_root` fails on an initramfs. A
 //!    child does the rest, so that a crash is no kernel panic. `/init` reboots the machine if that child makes no
 //!    progress.

@@ -14,7 +14,7 @@
 //! After each event, four things must hold. At most one machine has run a change that fails within its trial. No change
 //! has cost etcd its quorum. No machine has begun an upgrade outside of its window unasked. On each machine, exactly
 //! the keys of the newest version that has reached it log in. `audit/changes.rs` has the exceptions of
-//! `src/docs/development/automation.md`.
+//! `src/design/automation.md`.
 //!
 //! Each lasting fault must be reported within ten minutes, once a day while it is open and not muted, and when it has
 //! ended. Each line of an alert must be true. At the end each machine must have the last good release and the last

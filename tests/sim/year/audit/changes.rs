@@ -1,5 +1,5 @@
 //! Checks what no change may do: spread although it fails, cost etcd its quorum, or lock the owner out. Each exception
-//! is documented in `src/docs/development/automation.md` or `src/docs/reference/settings.md`.
+//! is documented in `src/design/automation.md` or `src/docs/reference/settings.md`.
 
 use std::collections::BTreeMap;
 
