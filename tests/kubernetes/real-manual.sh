@@ -303,7 +303,7 @@ stranger() { new_computer "$1" "$3" "NODE_NAME=$2" "CLUSTER_AUTH_KEY=$(<"$LAB_ST
 # `give_saved_token K` is step 2 of "A snapshot with another token".
 give_saved_token() {
     local yaml
-    read_guide reference/backup 'Snapshots of etcd'
+    read_guide etcd 'A snapshot with another token'
     follow_with node1 "node$1" '<etcd.token' at_home || return
     yaml=$(yaml_of token_file credentials) || return
     set_keys "$1" "$yaml"
@@ -347,7 +347,7 @@ manual_new_cluster() {
 
     restore_etcd 1 || return
     await "$generous" is 'saved shutdown' notes 1 || return
-    read_guide reference/backup 'Snapshots of etcd'
+    read_guide etcd 'A snapshot with another token'
     take 'delete node' || return
     for old in node1 renamed node3; do
         await "$generous" in_node 1 "$typed $old" || return

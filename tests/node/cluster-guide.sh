@@ -112,7 +112,7 @@ listed_keys() { on_host node1 node-agent keys list | awk 'NR > 1 { print $1, $2,
 own_key() {
     local before k
     before=$(listed_keys) || return
-    read_guide reference/keys 'Changing the key' || return
+    read_guide ../design/membership 'A key of your own' || return
     take 'keys install --file' || return
 
     # The page removes its file, which the test needs for a comparison.

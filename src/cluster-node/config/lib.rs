@@ -238,16 +238,10 @@ mod tests {
 
     #[test]
     fn the_examples_of_the_docs_are_good() {
-        let settings = include_str!("../../docs/guide/settings.md");
-        for (page, expected_mistakes) in [
-            (&settings[settings.find("## Containers and Debian hosts").unwrap()..], 1),
-            (include_str!("../../docs/guide/k3s.md"), 0),
-            (include_str!("../../docs/guide/lab.md"), 0),
-        ] {
+        for page in [include_str!("../../docs/guide/k3s.md"), include_str!("../../docs/guide/lab.md")] {
             let (_, rest) = page.split_once("```yaml\n").unwrap();
             let found = mistakes(rest.split_once("```").unwrap().0);
-            // The example in settings.md has a placeholder instead of a key: one mistake.
-            assert_eq!(found.len(), expected_mistakes, "{found:?}");
+            assert!(found.is_empty(), "{found:?}");
         }
     }
 

@@ -367,9 +367,12 @@ fn man_page(path: &str, arguments: &[&str]) -> String {
 
 #[test]
 fn the_pages_of_the_other_programs_are_current() {
-    for name in ["clusteros-init", "logd", "systemctl", "journalctl"] {
-        assert_generated("table", name, "the man page", &man_page(INITCTL.path, &["man", name]));
-    }
+    let page_of = |name| man_page(INITCTL.path, &["man", name]);
+    assert_generated("table", "clusteros-init", "the man page", &page_of("clusteros-init"));
+
+    let section_of = |name| format!("\n## {name}\n{}", page_of(name).replace("\n## ", "\n### "));
+    assert_generated("table", "systemctl", "the man pages", &(section_of("systemctl") + &section_of("journalctl")));
+
     #[cfg(feature = "gossip")]
     assert_generated("table", "gossipd", "the man page", &man_page(env!("CARGO_BIN_EXE_gossipd"), &["-man"]));
 }

@@ -52,7 +52,8 @@ fn every_test_that_is_named_is_there() {
     let sources = ["src", "tests"].into_iter().flat_map(super::source::rust);
     let mut texts: Vec<_> = sources.map(|source| (source.path, source.text)).collect();
     texts.extend(scripts().into_iter().map(|script| (script.path, script.text)));
-    for (path, min_names) in [("tests/CHECKLIST.md", 80), ("src/docs/reference/security.md", 20)] {
+    let lists = [("tests/CHECKLIST.md", 80), ("src/docs/reference/security.md", 20), ("src/design/threats.md", 10)];
+    for (path, min_names) in lists {
         let list = files(path).remove(0).text;
         let count = named(&list).count();
         assert!(count >= min_names, "{count}");

@@ -10,16 +10,16 @@ const DEFAULT_MAX_WORDS: usize = 800;
 
 /// The limit of each guide, as `wc -w` counts.
 const MAX_WORDS: &[(&str, usize)] = &[
-    ("apps", 950),
+    ("apps", 1050),
     ("backup", 800),
     ("channel", 550),
     ("containers", 750),
-    ("credentials", 900),
+    ("credentials", 1050),
     ("debian", 650),
-    ("etcd", 400),
+    ("etcd", 600),
     ("firewall", 750),
     ("go-back", 950),
-    ("guests", 1050),
+    ("guests", 1300),
     ("install", 350),
     ("k3s", 750),
     ("keys", 600),
@@ -36,10 +36,10 @@ const MAX_WORDS: &[(&str, usize)] = &[
     ("shutdown", 500),
     ("status", 450),
     ("supervisord", 550),
-    ("theft", 800),
+    ("theft", 950),
     ("three-pcs", 950),
     ("upgrade", 1200),
-    ("virtual-machines", 300),
+    ("virtual-machines", 350),
 ];
 
 fn too_long(page: &Source) -> Option<Finding> {

@@ -1,5 +1,5 @@
-//! Checks that the manual lists every environment variable, and every option of PID 1 and `logd`. The programs have no
-//! table of these names: any line of code can read a variable. So this test searches the source.
+//! Checks that the manual lists every environment variable, and every option of PID 1. The programs have no table of
+//! these names: any line of code can read a variable. So this test searches the source.
 
 use std::collections::BTreeSet;
 
@@ -87,9 +87,21 @@ fn the_manual_has_every_variable() {
 }
 
 #[test]
-fn the_manual_has_every_option_of_pid_1_and_logd() {
+fn the_manual_has_every_option_of_pid_1() {
     assert_no_findings(&undocumented(&rust("src/init/pid1/startup/options.rs"), options, &["clusteros-init"]));
-    assert_no_findings(&undocumented(&rust("src/init/logd/lib.rs"), options, &["logd"]));
+}
+
+/// Only PID 1 starts `logd`, so its options are in its help and its man page alone.
+#[test]
+fn the_help_of_logd_has_every_option() {
+    let help = files("src/init/units/logs/usage.rs").remove(0).text;
+    let program = files("src/init/logd/lib.rs").remove(0);
+    let accepted = Vec::from_iter(program.before_tests().lines().flat_map(options));
+    assert!(!accepted.is_empty(), "the test finds no option");
+
+    for option in accepted {
+        assert!(help.split(['"', ' ', ',']).any(|word| word == option), "the help lacks {option}");
+    }
 }
 
 #[test]

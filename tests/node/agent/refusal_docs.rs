@@ -7,6 +7,8 @@ use clusteros_init::cluster::{Original, Refusal};
 use clusteros_init::mesh::record::RecordError;
 use clusteros_init::mesh::{Identity, Subnet};
 
+use crate::page::{quoted, rows};
+
 const PAGE: &str = include_str!("../../../src/docs/reference/mesh.md");
 
 /// Each kind of refusal with its name in the source. Kinds with two messages are listed twice.
@@ -49,9 +51,9 @@ fn variants(source: &'static str, name: &str) -> BTreeSet<&'static str> {
     named.filter_map(|line| line.split(|c: char| !c.is_ascii_alphanumeric()).next()).collect()
 }
 
-/// Whether a cell of the table describes `message`. The cell has `...` in place of the variable parts.
-fn describes(cell: &str, message: &str) -> bool {
-    cell.split("...").all(|part| message.contains(part))
+/// Whether a text of the table describes `message`. The text has `...` in place of the variable parts.
+fn describes(text: &str, message: &str) -> bool {
+    text.split("...").all(|part| message.contains(part))
 }
 
 #[test]
@@ -61,21 +63,13 @@ fn the_docs_have_every_refusal() {
     let named: BTreeSet<&str> = all().iter().map(|(name, _)| *name).chain(["Record"]).collect();
     assert_eq!(named, refusals.union(&record_errors).copied().collect(), "a refusal is missing in this test");
 
-    let (_, rest) = PAGE.split_once("| what it says | when |").expect("the table");
-    let rows = rest.lines().skip(2).take_while(|line| line.starts_with('|'));
-    let cells: Vec<Vec<&str>> = rows
-        .map(|row| row.trim_matches('|').split(" | ").map(|cell| cell.trim().trim_matches('`')).collect())
-        .collect();
-    for row in &cells {
-        assert_eq!(row.len(), 3, "{row:?}");
-        assert!(row.iter().all(|cell| !cell.is_empty()), "{row:?}");
-    }
+    let listed = Vec::from_iter(rows(PAGE, "what it says", "").iter().flat_map(|row| quoted(row[0])));
     for (name, refusal) in all() {
         let message = refusal.to_string();
-        assert_eq!(cells.iter().filter(|row| describes(row[0], &message)).count(), 1, "{name}: {message}");
+        assert_eq!(listed.iter().filter(|text| describes(text, &message)).count(), 1, "{name}: {message}");
     }
-    for row in &cells {
-        let is_printed = all().iter().any(|(_, refusal)| describes(row[0], &refusal.to_string()));
-        assert!(is_printed, "nothing says {:?}", row[0]);
+    for text in listed {
+        let is_printed = all().iter().any(|(_, refusal)| describes(text, &refusal.to_string()));
+        assert!(is_printed, "nothing says {text:?}");
     }
 }
