@@ -23,8 +23,16 @@ format() {
 }
 
 shell_scripts() {
-    grep -rlZE '^(#!.*[/ ](ba)?sh$|# shellcheck shell=)' .ci .github images tests --exclude='*.rs' --exclude-dir=golden |
-        xargs -0 -n 20 -P "$(nproc)" shellcheck -x
+    grep -rlZE '^(#!.*[/ ](ba)?sh$|# shellcheck shell=)' .ci .github images tests --exclude='*.rs' --exclude-dir=golden
+}
+
+pass_shellcheck() { shell_scripts | xargs -0 -n 20 -P "$(nproc)" shellcheck -x; }
+
+# A test finds these in its own files, but only when it runs.
+have_no_idle_negation() {
+    local found
+    found=$(shell_scripts | xargs -0 awk -f tests/kit/negations.awk) || return
+    [ -z "$found" ] || because "$found"
 }
 
 # `deny CHECK...` runs cargo-deny, which .cargo/deny.toml configures. Debian has no package of it.
@@ -52,7 +60,10 @@ fi
 for lint; do
     case $lint in
     format) check format format ;;
-    shellcheck) check shellcheck shell_scripts ;;
+    shellcheck)
+        check shellcheck pass_shellcheck
+        check negations have_no_idle_negation
+        ;;
     dependencies)
         check licences-and-versions deny bans licenses sources
         check lock-of-the-fuzzer fuzzer_is_locked

@@ -13,6 +13,8 @@ set -euo pipefail
 # shellcheck source=tests/kit/network.sh
 . "$(dirname "${BASH_SOURCE[0]}")/../kit/network.sh"
 trap 'rm -rf "$checks"' EXIT
+# The trap of check.sh would add to the measured times.
+trap - DEBUG
 
 have_all_started() { [ "$(wc -l </run/starts)" = 10 ]; }
 

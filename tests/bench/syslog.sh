@@ -12,6 +12,8 @@ set -euo pipefail
 # shellcheck source=tests/kit/network.sh
 . "$(dirname "${BASH_SOURCE[0]}")/../kit/network.sh"
 trap 'rm -rf "$checks"' EXIT
+# The trap of check.sh would add to the measured times.
+trap - DEBUG
 messages=${BENCH_MESSAGES:-20000}
 
 # `has_all_messages FILE` succeeds if FILE has every message.

@@ -16,12 +16,16 @@ failed_midway=0
 checks=$(mktemp -d)
 # The path of a script may be relative to this directory.
 first_directory=$PWD
+latest_command=''
+# shellcheck source=tests/kit/mistakes.sh
+. "$(dirname "${BASH_SOURCE[0]}")/mistakes.sh"
 # If CHECKS is set, only the checks whose name matches that pattern run.
 
 # `check NAME FUNCTION [ARG...]` runs FUNCTION, counts the result, and prints `ok NAME (seconds)` or `not ok NAME: why`.
 #
 # The check also fails if a line fails outside of a condition, also in a helper or a subshell. Where that is expected,
-# write `|| true` or `|| status=$?`. Such a line does not end its function.
+# write `|| true` or `|| status=$?`. Such a line does not end its function. A command that does not exist fails
+# the check even in a condition.
 check() {
     local name=$1 began=$EPOCHREALTIME check_status
     # What an earlier check has left in the background goes on writing to the file of that check.
@@ -29,6 +33,7 @@ check() {
     shift
     # shellcheck disable=SC2053 # CHECKS is a glob pattern
     [[ $name == ${CHECKS:-*} ]] || return 0
+    report_mistakes script || failed_midway=$((failed_midway + 1))
     why=''
     : >"$checks/timeouts"
     : >"$failed_lines"
@@ -40,7 +45,10 @@ check() {
 
     if [ "$check_status" != 0 ]; then
         failed=$((failed + 1))
+        report_mistakes "$name" || true
         explain_failure "$name"
+    elif ! report_mistakes "$name"; then
+        failed_midway=$((failed_midway + 1))
     elif [ -s "$failed_lines" ]; then
         failed_midway=$((failed_midway + 1))
         printf 'not ok %s: a line has failed, and the check went on\n' "$name"
@@ -61,7 +69,7 @@ step() {
 
 # `run_traced COMMAND...` sets check_status, and writes each command that runs to $checks/trace, with its values.
 run_traced() {
-    local - trace_descriptor BASH_XTRACEFD latest_command=''
+    local - trace_descriptor BASH_XTRACEFD
     # For each running function, by its pid and call depth: its last command, the place of that, and whether bash has
     # run the trap of ERR for it.
     local -A frame_command=() frame_place=() frame_has_failed=() function_text=()
@@ -73,13 +81,12 @@ run_traced() {
     BASH_XTRACEFD=$trace_descriptor
 
     trap 'note_error "$LINENO"' ERR
-    trap 'note_command $? "$LINENO"' DEBUG
-    set +o errexit -o errtrace -o functrace -o xtrace
+    set +o errexit -o errtrace -o xtrace
     # This must not be part of a condition, in which bash would not run the trap of ERR.
     "$@"
     check_status=$?
     set +o xtrace
-    trap - ERR DEBUG
+    trap - ERR
     exec {trace_descriptor}>&-
 }
 
@@ -88,29 +95,44 @@ run_traced() {
 note_error() {
     local frame=$BASHPID:${#FUNCNAME[@]}
     # See note_command.
-    [ -v latest_command ] || return 0
+    [ -v trace_descriptor ] || return 0
     frame_has_failed[$frame]=yes
     frame_place[$frame]=${BASH_SOURCE[1]}:$1
 }
 
-# `note_command STATUS LINE` runs before each command, and records the one before it if that has failed unnoticed.
+# `note_command STATUS LINE ARGUMENT...` runs before each command of the script, and gets its positional parameters.
 note_command() {
-    local - frame=$BASHPID:${#FUNCNAME[@]} callee=$BASHPID:$((${#FUNCNAME[@]} + 1))
-    set +o xtrace
-    # An unset variable ends a check, and with it the locals of run_traced. The traps stay, and must not end the cleanup.
-    [ -v latest_command ] || return 0
+    local -
+    set +o xtrace +o errexit
     # Inside of a trap, and on entering a function, bash names the latest command again, or a subshell that has failed.
-    [[ $BASH_COMMAND != "$latest_command" && $BASH_COMMAND != '( '* ]] || return 0
+    if [[ $BASH_COMMAND == "$latest_command" || $BASH_COMMAND == '( '* ]]; then
+        # So only the status shows that a trap has called a wrong path.
+        if [[ $1 == 127 && -v is_cleaning_up && ! -s $mistakes ]]; then
+            echo "the trap of EXIT has called a command that does not exist" >>"$mistakes"
+        fi
+        return 0
+    fi
     latest_command=$BASH_COMMAND
 
+    : "${script_files[${BASH_SOURCE[1]:-$0}]:=$PWD}"
+    note_unknown_program "${BASH_SOURCE[1]:-$0}:$2" "${@:3}" || true
+    # An unset variable ends a check, and with it the locals of run_traced. The traps stay, and must not end the cleanup.
+    [ -v trace_descriptor ] || return 0
+    note_failed_line "$1" "$2"
+}
+
+# `note_failed_line STATUS LINE` records the command before the one that note_command has seen, if it has failed unnoticed.
+note_failed_line() {
+    local frame=$BASHPID:$((${#FUNCNAME[@]} - 1)) callee=$BASHPID:${#FUNCNAME[@]}
+
     # 141 is the status after SIGPIPE: the reader of a pipe has seen enough.
-    if [[ ($1 != 0 || -n ${frame_has_failed[$frame]:-}) && $1 != 141 && ${BASH_SOURCE[1]} != "${BASH_SOURCE[0]}" ]] &&
-        has_failed_unnoticed "$frame" "${FUNCNAME[1]}"; then
+    if [[ ($1 != 0 || -n ${frame_has_failed[$frame]:-}) && $1 != 141 && ${BASH_SOURCE[2]} != "${BASH_SOURCE[0]}" ]] &&
+        has_failed_unnoticed "$frame" "${FUNCNAME[2]}"; then
         echo "${frame_place[$frame]}" >>"$failed_lines"
     fi
 
     frame_command[$frame]=$BASH_COMMAND
-    frame_place[$frame]=${BASH_SOURCE[1]}:$2
+    frame_place[$frame]=${BASH_SOURCE[2]}:$2
     frame_has_failed[$frame]=''
     frame_command[$callee]=''
     frame_has_failed[$callee]=''
@@ -260,6 +282,8 @@ within() {
     local within_seconds=$1 end=$((SECONDS + $1)) asked_us pause_ms
     shift
     until asked_us=${EPOCHREALTIME/./} && watch_attempt "$@"; do
+        # No later attempt finds a command that does not exist.
+        [ ! -s "$mistakes" ] || return 1
         if [ "$SECONDS" -ge "$end" ]; then
             if [ -n "${failed_lines:-}" ]; then
                 echo "not within $within_seconds s: $*" >>"$checks/timeouts"
@@ -306,10 +330,16 @@ has_finding() {
     [ "${PIPESTATUS[3]}" = 0 ]
 }
 
-# Prints the totals, which must be the last line of the output, and fails if a check has failed.
+# Prints the totals, which must be the last line of the output, and fails if a check has failed or the script has a mistake.
 summary() {
+    note_idle_negations
+    report_mistakes script || failed=$((failed + 1))
+    watch_cleanup
     rm -rf "$checks"
     failed=$((failed + failed_midway)) failed_midway=0
     printf '%d passed, %d failed, %d skipped\n' "$passed" "$failed" "$skipped"
     [ "$failed" = 0 ]
 }
+
+set -o functrace
+trap 'note_command $? "$LINENO" "$@"' DEBUG

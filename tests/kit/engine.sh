@@ -17,6 +17,7 @@ engine_cgroup=clusteros-engine-$$
 # not start on a host that has one.
 engine_start() {
     local words said namespaces=("${isolated[@]}") options=''
+    hash docker dockerd || return
     if [ "${ENGINE_NETWORK:-}" = host ]; then
         [ ! -e /sys/class/net/docker0 ] || return
         namespaces=(unshare --fork --kill-child --pid --mount --mount-proc)

@@ -24,7 +24,7 @@ if [ "$(id -u)" != 0 ]; then
     exit
 fi
 programs=(docker dockerd debootstrap)
-docker compose version >/dev/null 2>&1 || programs+=(docker-compose)
+{ hash docker && docker compose version; } >/dev/null 2>&1 || programs+=(docker-compose)
 for program in "${programs[@]}"; do
     command -v "$program" >/dev/null && continue
     skip image "there is no $program here"

@@ -70,7 +70,7 @@ printf 'root:x:0:\n' >"$root/etc/group"
 printf '[engine]\ncgroup_manager = "cgroupfs"\nevents_logger = "file"\nruntime = "runc"\nhelper_binaries_dir = ["/usr/bin"]\n[containers]\nlog_driver = "k8s-file"\n' >"$root/etc/containers/containers.conf"
 storage() { printf '[storage]\ndriver = "overlay"\ngraphroot = "%s"\nrunroot = "%s"\n' "$1" "$2"; }
 storage /var/lib/containers/storage /run/containers/storage >"$root/etc/containers/storage.conf"
-cp "$repo"/tests/kit/{check,limits}.sh "$repo/tests/lab/k3s-checks.sh" "$root/test/"
+cp "$repo"/tests/kit/{check.sh,limits.sh,mistakes.sh,negations.awk} "$repo/tests/lab/k3s-checks.sh" "$root/test/"
 rm -rf "$root"/etc/cluster-os/*
 cat >"$root/etc/cluster-os/units.toml" <<TOML
 [unit.tests]

@@ -1019,6 +1019,7 @@ case ${1:-} in
     mount -t tmpfs none /tmp
     cd /run/app
     PATH=/run/bin:$PATH TMPDIR=/dev/shm "$2"
+    report_mistakes "$2" >&2
     ;;
 *)
     : "${LAB_BIN:?name the directory of the programs}"

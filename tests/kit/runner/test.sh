@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Tests tests/run.sh with small tables: what counts as a failure, which jobs may overlap, and a run that is interrupted.
-# It also tests the selection by tags, and what a failed check prints.
+# It also tests the selection by tags, what fails a check, and what that prints.
 set -uo pipefail
 repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/../../.." && pwd)
 # shellcheck source=tests/kit/check.sh
@@ -272,13 +272,74 @@ expected_failures() {
         # shellcheck disable=SC2016 # the script expands it
         script 'fails() { false; }' 'nested() { if true; then fails; fi; }' \
             'second_try() { [ -n "$tried" ]; tried=x$tried; [ "$tried" = xx ]; }' \
-            'expected() {' '    false || true' '    ! nested' '    if false; then return 1; fi' \
+            'expected() {' '    false || true' '    ! nested || return' '    if false; then return 1; fi' \
             '    [ "$(grep -c word /dev/null)" = 0 ]' '    [ -z "$(nested)" ]' '    false' '    [ $? = 1 ]' \
             '    for _ in 1; do false; done || echo expected' '    false && return' '    for _ in 1; do true; done' \
             '    true' '    (false) 2>/dev/null || echo expected' '    within 60 second_try' '}' "subject() { $call; }"
 
         has_line '1 passed, 0 failed'
     done
+}
+
+# `fails_for TEXT LINE...` checks that a script with these lines fails, and says TEXT.
+fails_for() {
+    printf '%s\n' "set -uo pipefail; . '$repo/tests/kit/check.sh'" "${@:2}" summary >"$checks/script.sh"
+    refuses "$1" timeout 100 bash "$checks/script.sh" || because "${*:2}: $why"
+}
+
+# shellcheck disable=SC2016 # the script expands them
+unknown_commands() {
+    local form name
+    for form in '! @ || return' 'if @; then false; fi' '(@) || true' '@ | cat || true' '[ -z "$(@ 2>/dev/null)" ]' \
+        'cat <(@)' '@ &' 'within 600 @ || true' 'A=b @ || true' '! timeout 5 env A=b @'; do
+        for name in typo '"$checks"/typo'; do
+            fails_for 'there is no command' 'subject() {' "${form/@/"$name"}" '}' 'check name subject'
+        done
+    done
+
+    fails_for 'script.sh:3: there is no command chek' 'check one true' 'chek two false'
+    fails_for 'script.sh:2: there is no command ./typo' './typo' 'check one true'
+    fails_for 'there is no command within' 'check one true' 'timeout 5 within 1 true || true'
+    fails_for 'there is no command typo' 'subject() (trap typo EXIT; true)' 'check name subject'
+    fails_for 'not ok cleanup' 'trap "typo; true" EXIT' 'check one true'
+    fails_for 'not ok cleanup' 'clean() { ./typo; true; }' 'trap clean EXIT' 'check one true'
+}
+
+# shellcheck disable=SC2016 # the script expands them
+known_commands() {
+    script 'pass_on() { "$@"; }' 'takes_path() { true; }' 'subject() {' '    count=0 none=() words="a /b" text="a /b"' \
+        '    copy=$words' '    "${none[@]}" true' '    pass_on takes_path /none' '    programs=(true false)' \
+        '    "${programs[count++]}"' '    [ "$count" = 1 ]' '    ! command -v typo || return' \
+        '    sh -c "exit 127" || true' '    [[ ab =~ (b) ]]' '    [ "${BASH_REMATCH[1]}" = b ]' '}' \
+        "trap 'echo status \$?' EXIT"
+
+    has_line '1 passed, 0 failed'
+    has_line 'status 0'
+}
+
+# `has_negations COUNT TEXT` checks how many negations of TEXT decide nothing.
+has_negations() {
+    [ "$(awk -f "$repo/tests/kit/negations.awk" <<<"$2" | wc -l)" = "$1" ] || because "there are not $1 in: $2"
+}
+
+# shellcheck disable=SC2016 # they are texts of scripts
+negations() {
+    local body
+    for body in '! a; b' '! a | b; c' '! { a; b; }; c' '! (a); b' 'a && ! b; c' '! a || true' '! a & b' $'! a \\\n b |\n c\n d' \
+        'for x in y; do ! a; done' 'while a; do ! b; done' 'if a; then ! b; else c; fi; d' 'if ! a; b; then c; fi' \
+        'case a in (b | c) ! d ;; esac; e' '{ ! a; } >b; c' '(! a); b' 'g() { ! a; b; }' 'function g { ! a; b; }' \
+        'x="$(! a; b)"' $'cat <<END\n"\nEND\n! a; b' $'x=(a # it\'s\n b); ! a; b' '! a; return 0'; do
+        has_negations 1 "f() { $body"$'\n}'
+    done
+    for body in '! a' '! a || return' '! a && b; c' 'if ! a; then b; fi; c' 'until ! a; do b; done' 'if a; then ! b; fi' \
+        'case a in b) ! c ;; esac' '{ ! a; } || b; c' '! a; s=$?' '! a; return' '[ ! -e a ]; [[ a && ! b ]]; c' \
+        'find ! -name a; b' $'sh -c "\n! a\nb"; c' $'cat <<-"END"\n! a\nb\n\tEND\nc' '((! a)); b' 'a # ; ! b; c'; do
+        has_negations 0 "f() { $body"$'\n}'
+    done
+
+    fails_for 'script.sh:2: nothing reads the status' '! true' 'check one true'
+    printf '%s\n' 'helper() {' '    ! true' '    true' '}' >"$checks/helper.sh"
+    fails_for 'helper.sh:2: nothing reads the status' ". $checks/helper.sh" 'check name helper'
 }
 
 check both-kinds-of-output-are-counted counts
@@ -306,4 +367,7 @@ check a-failure-names-each-call places
 check a-background-job-does-not-hide-the-calls background_job
 check a-check-that-does-not-return-is-named unfinished_check
 check a-failure-in-a-condition-does-not expected_failures
+check an-unknown-command-fails-the-script unknown_commands
+check a-known-one-does-not known_commands
+check a-negation-must-decide-something negations
 summary
