@@ -318,9 +318,9 @@ repository_of_0_4_0() {
     has_contents "$photos" third
 }
 
-# A successor goes back to the last release, or to that of ROLLBACK_TO, for a night.
+# A successor goes back to the last release for a night.
 rollback() {
-    local old=$RELEASES/${ROLLBACK_TO:-0.4.0}/node-agent
+    local old=$RELEASES/0.4.1/node-agent
     configure || return
     night first || return
     restore_onto new || return
@@ -417,16 +417,13 @@ moved_repository() {
     volume_has real
 }
 
+# 0.4.0 has taken the node for a copy of itself, and saved the emptied volume under a second id.
 split_by_0_4_0() {
-    local old=("$RELEASES/0.4.0/node-agent" --root "$root" backup now) text
+    local stored=$here/../data/stored/0.4.0/backup-split
+    cp -r "$stored/repository/." server/n1 || return
+    cp -r "$stored/var" "$root" || return
+    mkdir -p "$photos" || return
     configure || return
-    for text in first second third; do
-        put "$photos" $text || return
-        "${old[@]}" || return
-    done
-    elsewhere server/n2 "${old[@]}" || return
-    rm "$photos/file" || return
-    says 'a copy of this node' "${old[@]}" || return
 
     agent backup now || return
     has_one_line third
@@ -445,12 +442,10 @@ read_only_disk() {
 
 scenes rehearsal reinstall cloned_disk expelled_node wrong_clocks retained_directory claim_that_is_created_again \
     volume_of_a_dead_node killed_run lost_during_the_first_upload reader forget_of_the_manual few_starts repository_of_0_3_0 \
-    repository_of_0_4_0 destination_that_was_away destination_that_stays_older moved_repository read_only_disk
-for name in rollback split_by_0_4_0; do
-    if [ -n "${RELEASES:-}" ]; then
-        scenes $name
-    else
-        skip "${name//_/-}" 'RELEASES does not name the programs of the releases'
-    fi
-done
+    repository_of_0_4_0 split_by_0_4_0 destination_that_was_away destination_that_stays_older moved_repository read_only_disk
+if [ -n "${RELEASES:-}" ]; then
+    scenes rollback
+else
+    skip rollback 'RELEASES does not name the programs of the releases'
+fi
 summary

@@ -21,7 +21,7 @@ const V0_1_0B: Option<&str> = Some("0.1.0b");
 const V0_1_0C: Option<&str> = Some("0.1.0c");
 pub const V0_2_0: Option<&str> = Some("0.2.0");
 const V0_3_0: Option<&str> = Some("0.3.0");
-pub const LAST: Option<&str> = Some("0.4.0");
+pub const LAST: Option<&str> = Some("0.4.1");
 /// The programs under test.
 const THIS: Option<&str> = None;
 
