@@ -4,6 +4,7 @@ mod config;
 mod findings_docs;
 mod host;
 mod invite;
+mod messages;
 #[cfg(all(feature = "appliance", feature = "ctl"))]
 mod metrics_docs;
 mod node_yaml_docs;

@@ -451,6 +451,22 @@ fn an_ephemeral_member_is_forgotten_an_hour_after_it_was_last_seen() {
     assert_eq!(one.members(), ["node1", "node3", "node4"]);
 }
 
+/// 0.4.1 drops a message without `direct` or `holding`, and takes a peer without `age_ms` or `guests` for an older one.
+#[test]
+fn a_response_is_that_of_the_last_release() {
+    let [mut one, two, ..] = four();
+    one.expel("node3").unwrap();
+    one.0.stored.recall_first_key(&key(6));
+    one.0.stored.marks.insert(two.0.own_id().clone(), super::mark::Mark::sign(&two.0.identity, 1, true));
+    one.0.execute(Command::Invite).unwrap();
+
+    let released = kit::golden::golden("messages-0.4.1/membership.jsonl");
+    let read: Message = serde_json::from_str(&released).unwrap();
+    for message in [read, one.response_to(&two)] {
+        assert_eq!(serde_json::to_string(&message).unwrap(), released.trim_end());
+    }
+}
+
 #[test]
 fn the_stored_format_stays_readable() {
     let [mut one, ..] = four();
