@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 
-use crate::startup::detect_container::{self, Platform};
+use crate::common::platform::{self, Platform};
 use base::mounts::{self, unescape};
 use sys::file::kernel_files;
 use sys::machine::power::{self, RebootMode};
@@ -35,7 +35,7 @@ pub fn halt(verdict: Verdict) -> u8 {
     }
 
     // `--mode appliance` can also be set in a container, where the disks belong to another machine.
-    if detect_container::detect() == Platform::Appliance {
+    if platform::detect() == Platform::Appliance {
         unmount_disks();
     }
 

@@ -3,12 +3,13 @@
 
 use std::path::Path;
 
-use crate::output::{LICENSE, print};
-use crate::startup::detect_container::Platform;
-use crate::startup::options::{self, Options, Task};
+use crate::common::exit;
+use crate::common::output::{LICENSE, print};
+use crate::common::platform::Platform;
+use crate::options::{self, Options, Task};
 use crate::startup::preparation::{self, Inherited};
 use crate::table::table_files;
-use crate::{command, exit, reexec};
+use crate::{command, reexec};
 use sys::process;
 use units::control::usage;
 

@@ -84,7 +84,7 @@ fn a_reexec_keeps_processes_and_descriptors() {
     assert_eq!(node.end(), 0);
 }
 
-/// The faults that a signal can inject into PID 1, in the order of `pid1/reexec/fault_injection.rs`. Each row has the
+/// The faults that a signal can inject into PID 1, in the order of `pid1/common/fault_injection.rs`. Each row has the
 /// signal's offset from RTMAX, and the logged cause.
 const INJECTED_FAULTS: [(i32, &str); 9] = [
     (0, "a panic"),

@@ -88,7 +88,7 @@ fn the_manual_has_every_variable() {
 
 #[test]
 fn the_manual_has_every_option_of_pid_1() {
-    assert_no_findings(&undocumented(&rust("src/init/pid1/startup/options.rs"), options, &["clusteros-init"]));
+    assert_no_findings(&undocumented(&rust("src/init/pid1/options/mod.rs"), options, &["clusteros-init"]));
 }
 
 /// Only PID 1 starts `logd`, so its options are in its help and its man page alone.

@@ -9,7 +9,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use super::cgroup_delegation::{Delegation, write_control};
-use crate::logs::logger;
+use crate::common::logger;
 use sys::file::kernel_files;
 use sys::spawn::cgroup::Membership;
 use sys::spawn::mark;

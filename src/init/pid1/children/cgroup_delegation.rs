@@ -11,8 +11,8 @@ use std::time::Duration;
 use nix::mount::{MsFlags, mount};
 use nix::sys::statfs::{CGROUP2_SUPER_MAGIC, statfs};
 
-use crate::startup::boot::{MOUNTINFO, is_mounted};
-use crate::table::table_files::retry_once;
+use crate::common::mounts::{MOUNTINFO, is_mounted};
+use crate::common::retry::retry_once;
 use sys::file::kernel_files;
 use sys::{Errno, Wait, process};
 use units::boot::cgroup::{Facts, INIT_SCOPE, MOUNT_POINT, Reason, Verdict, controllers, members, verdict};

@@ -5,19 +5,29 @@ use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use super::process_table::Process;
-use crate::event_loop::Node;
-use crate::logs::logger;
-use crate::reexec::saved_state::Socket;
-use sys::file::{kernel_files, own_directory};
+use crate::common::logger;
+use sys::file::own_directory;
 use sys::process;
 use sys::socket::notify_socket::NotifySocket;
 use sys::socket::received_fds::PeekedMessage;
-use units::unit::{Event, IdMap, Notice, NotifyFrom, Pid, Ready, Role, Table, Unit, UnitId, notify};
+use units::unit::snapshot::codec::record;
+use units::unit::{Event, IdMap, Pid, Ready, Table, Unit, UnitId, notify};
 
 /// The maximum number of datagrams read from one socket in a turn, so that a unit that floods its socket does not delay
 /// others.
 const MAX_DATAGRAMS_PER_TURN: usize = 32;
+
+/// A unit's notify socket in a snapshot.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SavedSocket {
+    pub unit: UnitId,
+    pub path: String,
+    pub number: RawFd,
+}
+
+record! {
+    SavedSocket { unit: flat, path: required "path", number: required "fd", }
+}
 
 struct UnitSocket {
     unit: UnitId,
@@ -104,7 +114,7 @@ impl NotifySockets {
 
     /// Binds the sockets again whose files were removed, or are not in `directory`. Returns their units. The caller
     /// reads the messages on the old sockets first.
-    fn restore(&mut self, directory: &Path) -> Vec<UnitId> {
+    pub fn restore(&mut self, directory: &Path) -> Vec<UnitId> {
         let units: Vec<UnitId> = self.all.iter().map(|unit_socket| unit_socket.unit).collect();
         units.into_iter().filter(|unit| self.restore_one(*unit, Some(directory))).collect()
     }
@@ -179,10 +189,10 @@ impl NotifySockets {
     /// # Errors
     /// The error of `take`.
     pub fn take_over(
-        sockets: Vec<Socket>,
+        sockets: Vec<SavedSocket>,
         take: impl Fn(RawFd) -> Result<OwnedFd, String>,
     ) -> Result<NotifySockets, String> {
-        let unit_socket = |Socket { unit, path, number }: Socket| {
+        let unit_socket = |SavedSocket { unit, path, number }: SavedSocket| {
             Ok(UnitSocket::new(unit, path.into(), NotifySocket::from(take(number)?)))
         };
         let all = sockets.into_iter().map(unit_socket).collect::<Result<_, String>>()?;
@@ -190,8 +200,8 @@ impl NotifySockets {
     }
 
     /// The sockets in the form for a snapshot.
-    pub fn saved_state(&self) -> Vec<Socket> {
-        let socket = |UnitSocket { unit, path, socket, .. }: &UnitSocket| Socket {
+    pub fn saved_state(&self) -> Vec<SavedSocket> {
+        let socket = |UnitSocket { unit, path, socket, .. }: &UnitSocket| SavedSocket {
             unit: *unit,
             path: path.to_string_lossy().into_owned(),
             number: socket.as_raw_fd(),
@@ -200,7 +210,7 @@ impl NotifySockets {
     }
 
     /// Whether all socket files exist in `directory`. Sockets with abstract names do not count.
-    fn all_exist(&self, directory: &Path) -> bool {
+    pub fn all_exist(&self, directory: &Path) -> bool {
         let files = self.all.iter().map(|unit_socket| &unit_socket.path).filter(|path| path.is_absolute());
         files.into_iter().all(|path| path.starts_with(directory) && path.exists())
     }
@@ -230,7 +240,7 @@ impl NotifySockets {
 
     /// Creates a process that reads the next datagram of `unit`, which has descriptors. If that fails, the error value
     /// tells whether this is the first failure in a row; the caller logs only the first.
-    fn discard_in_child(&mut self, unit: UnitId) -> Result<(), bool> {
+    pub fn discard_in_child(&mut self, unit: UnitId) -> Result<(), bool> {
         let Some(unit_socket) = self.all.iter_mut().find(|unit_socket| unit_socket.unit == unit) else { return Ok(()) };
         unit_socket.receivers.retain(|receiver| process::is_child(*receiver));
         let receiver =
@@ -249,7 +259,7 @@ impl NotifySockets {
 
     /// Allows reading again from the sockets whose datagram was read by another process. `ready` tells whether a
     /// descriptor has hung up.
-    fn resume_reading(&mut self, ready: impl Fn(RawFd) -> bool) {
+    pub fn resume_reading(&mut self, ready: impl Fn(RawFd) -> bool) {
         for unit_socket in &mut self.all {
             unit_socket.receiver_done.take_if(|receiver_done| ready(receiver_done.as_raw_fd()));
         }
@@ -289,130 +299,4 @@ impl NotifySockets {
 
         (events, with_descriptors)
     }
-}
-
-impl Node {
-    /// Reads and handles the messages on the sockets that are ready.
-    pub(crate) fn handle_notify_sockets(&mut self) {
-        self.notify_sockets.resume_reading(|fd| self.state.wait.ready(fd));
-        let messages = self
-            .notify_sockets
-            .receive(|_, fd| self.state.wait.ready(fd), |unit, sender| self.may_notify(unit, sender));
-        self.handle_messages(messages);
-    }
-
-    /// Binds the sockets again whose files were removed from our runtime directory. Messages sent in the meantime are
-    /// lost, so the watchdogs of these units restart.
-    pub(crate) fn restore_sockets(&mut self) {
-        let Some(directory) = self.runtime.notify() else { return };
-        if self.notify_sockets.all_exist(&directory) {
-            return;
-        }
-        let messages = self.notify_sockets.receive(|_, _| true, |unit, sender| self.may_notify(unit, sender));
-        self.handle_messages(messages);
-        let restored = self.notify_sockets.restore(&directory);
-        restored.into_iter().for_each(|unit| self.reset_watchdog(unit));
-    }
-
-    /// Handles the result of [`NotifySockets::receive`].
-    pub(crate) fn handle_messages(&mut self, (events, with_descriptors): (Vec<Event>, Vec<UnitId>)) {
-        events.into_iter().for_each(|event| self.handle_message(event));
-        for unit in with_descriptors {
-            if let Err(is_first_failure) = self.notify_sockets.discard_in_child(unit) {
-                self.handle_stuck_socket(unit, is_first_failure);
-            }
-        }
-    }
-
-    /// Passes a message of a unit to the state machine. If the message names a new main process, PID 1 starts to track
-    /// it first, so that its exit is not missed.
-    fn handle_message(&mut self, mut event: Event) {
-        let mut new_main_pids = Vec::new();
-        if let Event::Notify { unit, notices, .. } = &mut event {
-            for notice in notices {
-                if let Notice::MainPid { pid, group } = notice {
-                    *group = self.track(*unit, pid.0).map(Pid);
-                    if group.is_some() {
-                        new_main_pids.push((*unit, *pid));
-                    }
-                }
-            }
-        }
-        self.dispatch(event);
-        new_main_pids.into_iter().for_each(|(unit, pid)| self.confirm_main_process(unit, pid));
-    }
-
-    /// Starts to track `pid` if it is a process of the unit, and returns its process group.
-    pub(crate) fn track(&mut self, unit: UnitId, pid: i32) -> Option<i32> {
-        let group = self.group_of_member(unit, pid)?;
-        self.reaping.adopt(pid).ok()?;
-        self.processes
-            .insert(pid, Process { unit, role: Role::Main, exec: None, ready_fd: None, shared_with_child: None });
-        Some(group)
-    }
-
-    /// Stops tracking `pid` if it did not become the main process. If it did, it takes over the readiness descriptor of
-    /// the former main process, on which the unit has yet to write its newline.
-    pub(crate) fn confirm_main_process(&mut self, unit: UnitId, pid: Pid) {
-        if self.machine.main_process(unit) != Some(pid) {
-            self.processes.remove(pid.0);
-            self.reaping.forget(pid.0);
-            return;
-        }
-        let listens = |(_, process): &(i32, &Process)| process.unit == unit && process.ready_fd.is_some();
-        let former = self.processes.starting().find(listens).map(|(former, _)| former);
-        let ready_fd = former.and_then(|former| self.processes.get_mut(former)?.ready_fd.take());
-        if ready_fd.is_some() {
-            self.processes
-                .insert(pid.0, Process { unit, role: Role::Main, exec: None, ready_fd, shared_with_child: None });
-        }
-    }
-
-    /// Restarts the watchdog of `unit`, whose messages PID 1 cannot read for now. Logs a warning if `is_first_failure`.
-    fn handle_stuck_socket(&mut self, unit: UnitId, is_first_failure: bool) {
-        let name = self.machine.unit(unit).map_or("", |unit| unit.name.as_str());
-        if is_first_failure {
-            log::warn!(
-                "unable to listen to {name}: descriptors were passed to its notify socket, and no process could be made to close them; trying again"
-            );
-        }
-        self.reset_watchdog(unit);
-    }
-
-    /// Restarts the watchdog of `unit`, whose last messages may be lost.
-    fn reset_watchdog(&mut self, unit: UnitId) {
-        if let Some(pid) = self.machine.main_process(unit) {
-            let notices = vec![Notice::Watchdog];
-            self.dispatch(Event::Notify { unit, pid, kin: false, notices });
-        }
-    }
-
-    /// Whether the sender of a message may notify for the unit although it is not the main process.
-    pub(crate) fn may_notify(&self, id: UnitId, sender: &PeekedMessage) -> bool {
-        let pid = sender.pid;
-        let unit = self.machine.unit(id);
-        let Some(unit) = unit.filter(|unit| unit.notify_from == NotifyFrom::Cgroup) else { return false };
-        let is_main_group = |group| self.machine.main_group(id) == Some(Pid(group));
-        let group = process::group(pid);
-        // `systemd-notify` has often exited by now. Its message then counts if it ran as our user or as that of the
-        // main process, and if the socket is a file: an abstract socket can be reached from other containers, too.
-        let is_trusted_exited_sender = || {
-            let socket_is_file = self.notify_sockets.path(id).is_some_and(Path::is_absolute);
-            let main = || self.machine.main_process(id);
-            let is_trusted_user =
-                |user| user == process::own_user() || main().is_some_and(|main| runs_as(main.0, user));
-            pid > 0 && group.is_none() && socket_is_file && sender.user.is_some_and(is_trusted_user)
-        };
-        self.cgroups.has(&unit.name, pid).unwrap_or(false)
-            || group.is_some_and(is_main_group)
-            || is_trusted_exited_sender()
-    }
-}
-
-/// Whether `user` is the real, effective or saved user of `pid`. The owner of `/proc/PID` is not enough: it is root
-/// after the process has changed its user.
-fn runs_as(pid: i32, user: u32) -> bool {
-    let status = kernel_files::read_text(format!("/proc/{pid}/status")).unwrap_or_default();
-    let users = status.lines().find_map(|line| line.strip_prefix("Uid:")).unwrap_or_default();
-    users.split_ascii_whitespace().any(|known| known.parse() == Ok(user))
 }

@@ -2,13 +2,11 @@
 
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 
-use crate::event_loop::Node;
 use sys::socket::received_fds::{self, PeekedMessage};
 use sys::{Errno, descriptor};
-use units::unit::{Event, Pid};
 
 /// The number of bytes without a newline after which PID 1 stops reading. s6 programs write just a newline.
-const MAX_BYTES_WITHOUT_NEWLINE: usize = 4096;
+pub const MAX_BYTES_WITHOUT_NEWLINE: usize = 4096;
 
 /// The read end of the readiness descriptor of one process.
 pub struct ReadyFd {
@@ -105,53 +103,6 @@ fn read_plain_data(socket: &OwnedFd, buffer: &mut [u8]) -> Result<Option<usize>,
 /// Whether the error only means that there is no data yet. `poll` reports when there is.
 fn would_block(errno: Errno) -> bool {
     matches!(errno, Errno::EAGAIN | Errno::EINTR)
-}
-
-impl Node {
-    /// Reads the readiness descriptors that have data.
-    pub(crate) fn poll_ready_fds(&mut self) {
-        let ready = |ready_fd: &ReadyFd| self.state.wait.ready(ready_fd.descriptor());
-        let readable = self.processes.starting().filter(|(_, process)| process.ready_fd.as_ref().is_some_and(ready));
-        let readable: Vec<i32> = readable.map(|(pid, _)| pid).collect();
-        for pid in readable {
-            self.read_ready_fd(pid);
-        }
-    }
-
-    /// Stops reading from `pid`. A snapshot is saved before the descriptor is closed, because the last one names it.
-    fn close_ready_fd(&mut self, pid: i32) {
-        let ready_fd = self.processes.get_mut(pid).and_then(|process| process.ready_fd.take());
-        self.save_snapshot();
-        drop(ready_fd);
-    }
-
-    /// Reads what `pid` has written to its readiness descriptor. PID 1 stops reading after a newline, at EOF, or after
-    /// too much other data.
-    pub(crate) fn read_ready_fd(&mut self, pid: i32) {
-        if self.processes.get(&pid).is_none_or(|process| process.ready_fd.is_none()) {
-            return;
-        }
-
-        let Some(process) = self.processes.get_mut(pid) else { return };
-        let Some(ready_fd) = &mut process.ready_fd else { return };
-        match ready_fd.read_once() {
-            ReadOutcome::Nothing => {}
-            ReadOutcome::End => self.close_ready_fd(pid),
-            ReadOutcome::Newline => {
-                let closed_later = process.ready_fd.take();
-                self.dispatch(Event::Newline { pid: Pid(pid) });
-                drop(closed_later);
-            }
-            ReadOutcome::Noise => {
-                let unit = self.machine.unit(process.unit);
-                let name = unit.map_or("", |unit| unit.name.as_str());
-                log::warn!(
-                    "unable to learn whether {name} is ready: it wrote {MAX_BYTES_WITHOUT_NEWLINE} bytes without a newline, or passed descriptors; not listening any more"
-                );
-                self.close_ready_fd(pid);
-            }
-        }
-    }
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags, EpollTime
 
 use super::polled_processes::PolledProcesses;
 use super::sweep;
-use crate::table::table_files::retry_once;
+use crate::common::retry::retry_once;
 use base::Time;
 use sys::program::own_limits;
 use sys::program::snapshot_memfd::SpawnRecord;

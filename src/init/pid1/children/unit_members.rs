@@ -7,14 +7,14 @@ use std::path::Path;
 use nix::libc;
 use nix::sys::stat::SFlag;
 
-use super::{refused_signals, sweep};
-use crate::event_loop::Node;
-use crate::table::table_loader;
+use super::process_table::Process;
+use super::{Children, refused_signals, sweep};
+use crate::common::mounts::nonblocking_file_type;
 use sys::file::{kernel_files, mount};
 use sys::spawn::{mark, pid_file};
 use sys::{Errno, Pidfd, process, signal};
 use units::boot::proc_stat::ProcStat;
-use units::unit::{Event, Kill, Leftover, NewMainProcess, Pid, Role, SignalScope, UnitId};
+use units::unit::{Event, Kill, Leftover, Machine, NewMainProcess, Pid, Role, SignalScope, UnitId};
 
 /// Whether the process `pid` has the mark of the unit `name`.
 fn has_mark(pid: i32, name: &str) -> bool {
@@ -23,7 +23,7 @@ fn has_mark(pid: i32, name: &str) -> bool {
 
 /// Whether PID 1 can read the file `path` without blocking on a server, a further disk or a pipe.
 fn is_nonblocking(path: &Path) -> bool {
-    match table_loader::nonblocking_file_type(path) {
+    match nonblocking_file_type(path) {
         Some(kind) => kind == SFlag::S_IFREG,
         None => mount::is_local_file(path),
     }
@@ -93,10 +93,10 @@ fn group_has_process(group: Pid) -> Option<bool> {
 pub struct Orphans(Option<Vec<i32>>);
 
 impl Orphans {
-    fn get(&mut self, node: &Node) -> &[i32] {
+    fn get(&mut self, children: &Children, machine: &Machine) -> &[i32] {
         self.0.get_or_insert_with(|| {
-            let children = sweep::children().unwrap_or_default();
-            children.into_iter().filter(|pid| !node.is_tracked(*pid) && !process::is_thread(*pid)).collect()
+            let pids = sweep::children().unwrap_or_default();
+            pids.into_iter().filter(|pid| !children.is_tracked(machine, *pid) && !process::is_thread(*pid)).collect()
         })
     }
 }
@@ -124,21 +124,21 @@ fn descendants(roots: Vec<i32>) -> Vec<i32> {
     all
 }
 
-impl Node {
+impl Children {
     /// Whether the state machine tracks `pid` itself. It tracks all processes that PID 1 has created, except a main
     /// process that has named another process as the main one.
-    fn is_tracked(&self, pid: i32) -> bool {
-        let main = |unit| self.machine.main_process(unit) == Some(Pid(pid));
+    fn is_tracked(&self, machine: &Machine, pid: i32) -> bool {
+        let main = |unit| machine.main_process(unit) == Some(Pid(pid));
         self.processes.get(&pid).is_some_and(|process| process.role != Role::Main || main(process.unit))
     }
 
     /// Lists the living processes of `unit` that the state machine does not track itself. Repeats this until no process
     /// has exited in the meantime.
-    fn members(&self, id: UnitId, orphans: &mut Orphans) -> Vec<Member> {
-        let Some(unit) = self.machine.unit(id) else { return Vec::new() };
+    fn members(&self, machine: &Machine, id: UnitId, orphans: &mut Orphans) -> Vec<Member> {
+        let Some(unit) = machine.unit(id) else { return Vec::new() };
         let own = process::own_pid();
         let mark = mark::of_unit(&unit.name);
-        let main = self.machine.main_process(id).map(|pid| pid.0);
+        let main = machine.main_process(id).map(|pid| pid.0);
 
         let mut living = Vec::new();
         let mut ended = BTreeSet::new();
@@ -148,7 +148,7 @@ impl Node {
                 Some(_) => self.cgroups.members(&unit.name).unwrap_or_default(),
                 None => {
                     let mut roots = Vec::new();
-                    for &pid in orphans.get(self) {
+                    for &pid in orphans.get(self, machine) {
                         match mark::of_process(pid) {
                             Some(marks) if marks.contains(&Some(mark)) => roots.push(pid),
                             Some(_) => {}
@@ -161,7 +161,7 @@ impl Node {
             };
 
             living.clear();
-            for pid in pids.into_iter().filter(|pid| *pid != own && !self.is_tracked(*pid)) {
+            for pid in pids.into_iter().filter(|pid| *pid != own && !self.is_tracked(machine, *pid)) {
                 match Member::find(pid) {
                     Some(member) => living.push(member),
                     None => drop(ended.insert(pid)),
@@ -184,12 +184,13 @@ impl Node {
     /// A process of `members` has exited in the meantime, and may have left a child that is the service.
     fn select_main_process(
         &mut self,
+        machine: &Machine,
         id: UnitId,
         group: Pid,
         members: &[Member],
         orphans: &mut Orphans,
     ) -> Result<Option<NewMainProcess>, ()> {
-        let file = self.machine.unit(id).and_then(|unit| unit.attributes.pid_file.as_deref()).map(Path::new);
+        let file = machine.unit(id).and_then(|unit| unit.attributes.pid_file.as_deref()).map(Path::new);
         let pid_from_file = match file {
             Some(file) if !members.is_empty() && is_nonblocking(file) => pid_file::read(file),
             _ => None,
@@ -199,14 +200,14 @@ impl Node {
             let joined = member.group == group.0;
             let in_pid_file = pid_from_file == Some(member.pid);
             let left = Leftover { name: &member.name, joined, execed: member.execed, in_pid_file };
-            self.machine.continues_as(id, left)
+            machine.continues_as(id, left)
         };
 
         // Only a child of PID 1 can become the main process. The best claim wins, then the oldest process.
         let claims = members.iter().filter_map(|member| Some((claim(member)?, member.started, member.pid)));
-        let best = claims.filter(|(.., pid)| orphans.get(self).contains(pid)).min();
+        let best = claims.filter(|(.., pid)| orphans.get(self, machine).contains(pid)).min();
         if let Some((.., pid)) = best
-            && let Some(new_group) = self.track(id, pid)
+            && let Some(new_group) = self.track(machine, id, pid)
         {
             return Ok(Some(NewMainProcess { pid: Pid(pid), group: Pid(new_group) }));
         }
@@ -217,33 +218,34 @@ impl Node {
 
     /// Finds the processes that a main process has left behind, and sends them the stop signal if `scope` says so.
     /// `group` is the process group that the main process led or was in.
-    pub(crate) fn search_leftovers(
+    pub fn search_leftovers(
         &mut self,
+        machine: &Machine,
         id: UnitId,
         group: Pid,
         scope: SignalScope,
         orphans: &mut Orphans,
     ) -> Event {
-        let searches_whole_unit = self.machine.unit(id).is_some_and(|unit| unit.searches_whole_unit(scope));
-        let mut members = if searches_whole_unit { self.members(id, orphans) } else { Vec::new() };
+        let searches_whole_unit = machine.unit(id).is_some_and(|unit| unit.searches_whole_unit(scope));
+        let mut members = if searches_whole_unit { self.members(machine, id, orphans) } else { Vec::new() };
 
         let mut new_main = None;
         if scope == SignalScope::None {
             for _ in 0..MAX_LIST_PASSES {
-                if let Ok(found) = self.select_main_process(id, group, &members, orphans) {
+                if let Ok(found) = self.select_main_process(machine, id, group, &members, orphans) {
                     new_main = found;
                     break;
                 }
                 *orphans = Orphans::default();
-                members = self.members(id, orphans);
+                members = self.members(machine, id, orphans);
             }
         }
 
-        let Some(unit) = self.machine.unit(id) else {
+        let Some(unit) = machine.unit(id) else {
             return Event::LeftoversFound { unit: id, left: false, new_main: None };
         };
-        let stop_signals = [self.machine.stop_signal(id).unwrap_or(unit.stop_signal).0, libc::SIGCONT];
-        let in_group = self.group_is_alive(id, group) || members.iter().any(|member| member.group == group.0);
+        let stop_signals = [machine.stop_signal(id).unwrap_or(unit.stop_signal).0, libc::SIGCONT];
+        let in_group = self.group_is_alive(machine, id, group) || members.iter().any(|member| member.group == group.0);
 
         if scope == SignalScope::None {
             // Any remaining process may still write the `pid-file`, whatever `kill` says.
@@ -278,28 +280,28 @@ impl Node {
     /// Whether the process group `group` of the unit still has a process. A process whose pid is `group` counts in two
     /// cases: it is a former main process, which has named a successor, or it is a process of the unit that PID 1 has
     /// not created. Any other process reused the pid after the group was gone.
-    fn group_is_alive(&self, id: UnitId, group: Pid) -> bool {
+    fn group_is_alive(&self, machine: &Machine, id: UnitId, group: Pid) -> bool {
         match group_has_process(group) {
             Some(has_process) => has_process,
-            None if self.processes.contains_key(&group.0) => !self.is_tracked(group.0),
-            None => process::group(group.0) == Some(group.0) && self.is_marked(id, group.0),
+            None if self.processes.contains_key(&group.0) => !self.is_tracked(machine, group.0),
+            None => process::group(group.0) == Some(group.0) && self.is_marked(machine, id, group.0),
         }
     }
 
     /// Whether `pid` is in the unit's cgroup or, if the unit has none, has the unit's mark.
-    fn is_marked(&self, id: UnitId, pid: i32) -> bool {
-        let unit = self.machine.unit(id);
+    fn is_marked(&self, machine: &Machine, id: UnitId, pid: i32) -> bool {
+        let unit = machine.unit(id);
         unit.is_some_and(|unit| self.cgroups.has(&unit.name, pid).unwrap_or_else(|| has_mark(pid, &unit.name)))
     }
 
     /// Sends `signal` to the process group `group`, in which the main process `pid` was when the unit named it. If
     /// `pid` has left the group, sends it to `pid`, too.
-    pub(crate) fn signal_joined(&self, pid: Pid, group: Pid, signal: i32) {
+    pub fn signal_joined(&self, machine: &Machine, pid: Pid, group: Pid, signal: i32) {
         let is_in_group = self.reaping.signal(pid.0, 0).is_ok() && process::group(pid.0) == Some(group.0);
         let unit = self.processes.get(&pid.0).map(|process| process.unit);
         // As long as `pid` is in the group, the group id is not reused.
-        let is_alive =
-            is_in_group || unit.map_or(group_has_process(group) == Some(true), |unit| self.group_is_alive(unit, group));
+        let is_alive = is_in_group
+            || unit.map_or(group_has_process(group) == Some(true), |unit| self.group_is_alive(machine, unit, group));
         if is_alive {
             refused_signals::report(group.0, signal::send_group(group.0, signal));
         }
@@ -309,35 +311,61 @@ impl Node {
     }
 
     /// Sends SIGKILL to the process group `group`, if it still has a process of the unit.
-    pub(crate) fn kill_leftover_group(&self, id: UnitId, group: Pid) {
-        if self.group_is_alive(id, group) {
+    pub fn kill_leftover_group(&self, machine: &Machine, id: UnitId, group: Pid) {
+        if self.group_is_alive(machine, id, group) {
             refused_signals::report(group.0, signal::send_group(group.0, libc::SIGKILL));
         }
     }
 
     /// Kills all processes in the unit's cgroup. If units have no cgroups, kills the processes that PID 1 has not
     /// created, if the unit has `kill = "cgroup"`.
-    pub(crate) fn kill_all(&mut self, id: UnitId) {
-        let Some(unit) = self.machine.unit(id) else { return };
+    pub fn kill_all(&mut self, machine: &Machine, id: UnitId) {
+        let Some(unit) = machine.unit(id) else { return };
         if self.cgroups.root_path().is_some() {
             self.cgroups.kill(&unit.name);
         } else if unit.kill == Kill::Cgroup {
-            self.members(id, &mut Orphans::default()).iter().for_each(|one| one.signal(libc::SIGKILL));
+            self.members(machine, id, &mut Orphans::default()).iter().for_each(|one| one.signal(libc::SIGKILL));
         }
     }
 
     /// The process group of `pid`, if `pid` is a process of the unit that PID 1 has not created.
-    pub(crate) fn group_of_member(&self, id: UnitId, pid: i32) -> Option<i32> {
-        let unit = self.machine.unit(id)?;
+    fn group_of_member(&self, machine: &Machine, id: UnitId, pid: i32) -> Option<i32> {
+        let unit = machine.unit(id)?;
         let group = process::group(pid)?;
         if group <= 1 || self.processes.contains_key(&pid) {
             return None;
         }
 
-        let joined = self.machine.main_group(id) == Some(Pid(group));
-        let belongs = self.cgroups.has(&unit.name, pid).unwrap_or_else(|| joined || self.is_marked(id, pid));
+        let joined = machine.main_group(id) == Some(Pid(group));
+        let belongs = self.cgroups.has(&unit.name, pid).unwrap_or_else(|| joined || self.is_marked(machine, id, pid));
         // PID 1's own group is never returned, because a signal to it would reach PID 1.
         (belongs && process::group(process::own_pid()) != Some(group)).then_some(group)
+    }
+
+    /// Starts to track `pid` if it is a process of the unit, and returns its process group.
+    pub fn track(&mut self, machine: &Machine, unit: UnitId, pid: i32) -> Option<i32> {
+        let group = self.group_of_member(machine, unit, pid)?;
+        self.reaping.adopt(pid).ok()?;
+        self.processes
+            .insert(pid, Process { unit, role: Role::Main, exec: None, ready_fd: None, shared_with_child: None });
+        Some(group)
+    }
+
+    /// Stops tracking `pid` if it did not become the main process. If it did, it takes over the readiness descriptor of
+    /// the former main process, on which the unit has yet to write its newline.
+    pub fn confirm_main_process(&mut self, machine: &Machine, unit: UnitId, pid: Pid) {
+        if machine.main_process(unit) != Some(pid) {
+            self.processes.remove(pid.0);
+            self.reaping.forget(pid.0);
+            return;
+        }
+        let listens = |(_, process): &(i32, &Process)| process.unit == unit && process.ready_fd.is_some();
+        let former = self.processes.starting().find(listens).map(|(former, _)| former);
+        let ready_fd = former.and_then(|former| self.processes.get_mut(former)?.ready_fd.take());
+        if ready_fd.is_some() {
+            self.processes
+                .insert(pid.0, Process { unit, role: Role::Main, exec: None, ready_fd, shared_with_child: None });
+        }
     }
 }
 

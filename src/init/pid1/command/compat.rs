@@ -4,7 +4,7 @@
 use nix::libc::{SIGCHLD, SIGSTOP, SIGTERM};
 
 use super::child::Child;
-use crate::logs::logger;
+use crate::common::logger;
 use base::signal::Signal;
 use sys::spawn::request::{Group, Program};
 use sys::{Errno, SignalState, process, signal, terminal};

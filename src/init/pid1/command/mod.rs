@@ -7,7 +7,6 @@
 mod child;
 mod compat;
 mod launch;
-pub mod progress;
 mod recovery;
 
 use std::os::fd::AsRawFd;
@@ -17,19 +16,18 @@ use nix::libc::{SIGPIPE, SIGXFSZ};
 
 use crate::children::sweep::{self, ForeignChild, Sweep};
 use crate::children::{reaping, refused_signals};
-use crate::clock::time;
-use crate::exit;
-use crate::logs::log_throttle::LogThrottle;
-use crate::logs::logger;
-use crate::reexec::{fault_injection, open_own_program, rescue};
-use crate::startup::detect_container::Platform;
-use crate::startup::options::Options;
+use crate::common::clock::time;
+use crate::common::log_throttle::LogThrottle;
+use crate::common::platform::Platform;
+use crate::common::{exit, fault_injection, logger};
+use crate::options::Options;
+use crate::options::progress::{FaultTimes, Progress};
+use crate::reexec::{open_own_program, rescue};
 use base::Time;
 use base::signal::{Signal, name};
 use child::Child;
 use compat::Compat;
 use launch::Launch;
-use progress::{FaultTimes, Progress};
 use sys::program::reexec;
 use sys::signal::Received;
 use sys::{Errno, SignalState, Signals, Wait, descriptor, memory, pidfd, process, signal};

@@ -2,8 +2,8 @@
 //! [`Progress`] as an argument.
 
 use super::child::Child;
-use super::progress::Progress;
 use super::{Command, Wrapper};
+use crate::options::progress::Progress;
 use crate::reexec::{self, RESUME_COMMAND_OPTION};
 use sys::program::reexec::{FaultReport, set_command_resume_argv};
 use units::control::reexec::too_many_faults;

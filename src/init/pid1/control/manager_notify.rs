@@ -8,15 +8,26 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::SocketAddr;
 use std::time::Duration;
 
-use crate::clock::time;
-use crate::event_loop::Node;
-use crate::logs::logger;
-use crate::reexec::saved_state::Announced;
+use crate::common::clock::time;
+use crate::common::logger;
 use base::Time;
 use sys::socket::sd_notify;
+use units::unit::Machine;
+use units::unit::snapshot::codec::record;
 
 /// The pause before a message is sent again, if the manager's socket was full.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
+
+/// The messages already sent to the manager.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Announced {
+    pub ready: bool,
+    pub stopping: bool,
+}
+
+record! {
+    Announced { ready: defaulted "announced-ready", stopping: defaulted "announced-stopping", }
+}
 
 #[derive(Default)]
 pub struct Manager {
@@ -43,41 +54,40 @@ impl Manager {
         self.announced
     }
 
-    /// When to call [`Node::announce`] at the latest.
+    /// When to call [`Manager::announce`] at the latest.
     pub fn deadline(&self) -> Option<Time> {
         self.retry_at
     }
-}
 
-impl Node {
-    /// Sends `READY=1` when all wanted units are up, and `STOPPING=1` when the node shuts down, once each.
-    pub(crate) fn announce(&mut self) {
-        let Announced { ready, stopping } = self.manager.announced;
-        let Some(address) = &self.manager.address else { return };
-        if stopping || self.manager.retry_at.is_some_and(|retry_at| time() < retry_at) {
-            return;
+    /// Sends `READY=1` when all wanted units are up, and `STOPPING=1` when the node shuts down, once each. Returns
+    /// whether [`Manager::announced`] has changed.
+    pub fn announce(&mut self, machine: &Machine) -> bool {
+        let Announced { ready, stopping } = self.announced;
+        let Some(address) = &self.address else { return false };
+        if stopping || self.retry_at.is_some_and(|retry_at| time() < retry_at) {
+            return false;
         }
 
-        let is_stopping = self.machine.goal().is_some();
+        let is_stopping = machine.goal().is_some();
         if !is_stopping {
             if ready {
-                return;
+                return false;
             }
-            let stamp = Some(self.machine.stamp());
-            let is_unchanged = self.manager.stamp == stamp;
-            self.manager.stamp = stamp;
-            if is_unchanged || !self.machine.is_up() {
-                return;
+            let stamp = Some(machine.stamp());
+            let is_unchanged = self.stamp == stamp;
+            self.stamp = stamp;
+            if is_unchanged || !machine.is_up() {
+                return false;
             }
         }
         let text = if is_stopping { "STOPPING=1" } else { "READY=1" };
 
-        self.manager.retry_at = None;
+        self.retry_at = None;
         match sd_notify::send(address, text) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                self.manager.retry_at = Some(time() + RETRY_DELAY);
-                self.manager.stamp = None;
-                return;
+                self.retry_at = Some(time() + RETRY_DELAY);
+                self.stamp = None;
+                return false;
             }
             Err(error) => log::warn!(
                 "unable to send {text} to the manager that started this node, at its NOTIFY_SOCKET: {}; going on",
@@ -86,7 +96,7 @@ impl Node {
             Ok(()) => {}
         }
 
-        self.manager.announced = Announced { ready: ready || !is_stopping, stopping: is_stopping };
-        self.save_snapshot();
+        self.announced = Announced { ready: ready || !is_stopping, stopping: is_stopping };
+        true
     }
 }

@@ -19,10 +19,9 @@ use std::time::Duration;
 
 use nix::libc;
 
+use super::status::StatusWriter;
 use super::status_file;
-use crate::clock::time;
-use crate::event_loop::Node;
-use crate::logs::logger;
+use crate::common::logger;
 use crate::table::table_files::PUBLISHED_DIRECTORY;
 use base::Time;
 use sys::file::lock::{self, Holder};
@@ -79,6 +78,11 @@ struct LockedDirectory {
     _watch: Option<File>,
     /// Whether the file system stores modes, unlike vfat and CIFS.
     keeps_modes: bool,
+}
+
+/// The directory that a check has given up, if any. It stays locked until this is dropped.
+pub struct FormerDirectory {
+    _held: Option<LockedDirectory>,
 }
 
 impl RuntimeDirectory {
@@ -187,7 +191,7 @@ impl RuntimeDirectory {
         self.check_at.get_or_insert(now + REPAIR_DELAY);
     }
 
-    /// When to call [`Node::repair_runtime_directory`] at the latest.
+    /// When to call [`RuntimeDirectory::check`] at the latest.
     pub fn deadline(&self) -> Option<Time> {
         self.check_at
     }
@@ -198,6 +202,62 @@ impl RuntimeDirectory {
         if self.held.as_ref().is_some_and(LockedDirectory::is_changed) {
             self.check_at = Some(now);
         }
+    }
+
+    /// If a check is due, takes our directory back, or another one if it is lost. Returns `None` if no check was due,
+    /// or if there is no directory. Otherwise the caller creates the missing files again.
+    pub fn check(&mut self, now: Time, status_writer: &mut StatusWriter) -> Option<FormerDirectory> {
+        let status_write_failed = status_writer.is_retried(now);
+        if !status_write_failed && self.check_at.is_none_or(|check_at| check_at > now) {
+            return None;
+        }
+
+        self.check_at = None;
+        let was_changed = self.held.as_ref().is_some_and(LockedDirectory::take_back);
+        if was_changed {
+            status_writer.write_again(now);
+        }
+
+        let mut former = None;
+        let is_lost = was_changed && self.held.as_ref().is_some_and(LockedDirectory::fails_to_take_back);
+        if is_lost || !self.held.as_ref().is_some_and(LockedDirectory::is_ours) {
+            match claim(self.number(), self.directory()) {
+                Ok(held) => {
+                    if is_lost {
+                        log::info!("unable to take the runtime directory back; the status is in {}", held.name());
+                    }
+                    status_writer.write_to(&held.directory);
+                    status_writer.write_again(now);
+                    former = self.held.replace(held);
+                    self.pause = Duration::ZERO;
+                }
+                // Not logged here: the failed write of the status document is logged.
+                Err(error) => {
+                    self.try_later(now, &error);
+                    return None;
+                }
+            }
+        }
+
+        Some(FormerDirectory { _held: former })
+    }
+
+    /// Takes the lock again. Plans another check if the previous program's descriptor table still has it.
+    pub fn renew_lock(&mut self, now: Time) {
+        if self.held.as_ref().is_some_and(|held| !held.owns_lock()) {
+            self.check_at = Some(now + MIN_RETRY_DELAY);
+        }
+    }
+
+    /// Whether the directory lacks the copy of the unit table of `generation`.
+    pub fn lacks_table(&self, generation: u64) -> bool {
+        self.directory()
+            .is_some_and(|directory| !directory.join(PUBLISHED_DIRECTORY).join(generation.to_string()).exists())
+    }
+
+    /// Whether the directory lacks the status document.
+    pub fn lacks_status(&self) -> bool {
+        self.directory().is_some_and(|directory| !directory.join(status_file::NAME).exists())
     }
 
     /// Plans another attempt after a failed one, if `error` is a shortage that may end.
@@ -263,62 +323,6 @@ impl LockedDirectory {
     /// exits.
     fn owns_lock(&self) -> bool {
         self.lock.as_ref().is_none_or(|lock| lock::take(lock) == Ok(true))
-    }
-}
-
-impl Node {
-    /// If a check is due, creates the missing files of our directory again. If the directory is lost, takes another
-    /// one.
-    pub(crate) fn repair_runtime_directory(&mut self) {
-        let now = time();
-        let status_write_failed = self.status_writer.is_retried(now);
-        if !status_write_failed && self.runtime.check_at.is_none_or(|check_at| check_at > now) {
-            return;
-        }
-
-        self.runtime.check_at = None;
-        let was_changed = self.runtime.held.as_ref().is_some_and(LockedDirectory::take_back);
-        if was_changed {
-            self.status_writer.write_again(now);
-        }
-
-        let mut former = None;
-        let is_lost = was_changed && self.runtime.held.as_ref().is_some_and(LockedDirectory::fails_to_take_back);
-        if is_lost || !self.runtime.held.as_ref().is_some_and(LockedDirectory::is_ours) {
-            match claim(self.runtime.number(), self.runtime.directory()) {
-                Ok(held) => {
-                    if is_lost {
-                        log::info!("unable to take the runtime directory back; the status is in {}", held.name());
-                    }
-                    self.status_writer.write_to(&held.directory);
-                    self.status_writer.write_again(now);
-                    former = self.runtime.held.replace(held);
-                    self.runtime.pause = Duration::ZERO;
-                }
-                // Not logged here: the failed write of the status document is logged.
-                Err(error) => return self.runtime.try_later(now, &error),
-            }
-        }
-
-        // This comes first, because messages to a missing socket are lost.
-        self.restore_sockets();
-
-        let Some(held) = &self.runtime.held else { return };
-        if !held.owns_lock() {
-            self.runtime.check_at = Some(now + MIN_RETRY_DELAY);
-        }
-
-        let directory = held.directory.as_path();
-        if !directory.join(PUBLISHED_DIRECTORY).join(self.status_writer.node.table.generation.to_string()).exists() {
-            self.publish();
-        }
-        if !directory.join(status_file::NAME).exists() {
-            self.status_writer.write_again(now);
-        }
-
-        // The last snapshot names the lock of the former directory. So that lock is closed after the next snapshot.
-        self.save_snapshot();
-        drop(former);
     }
 }
 

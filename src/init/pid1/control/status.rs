@@ -6,13 +6,11 @@ use std::time::{Duration, SystemTime};
 
 use super::status_file::StatusFile;
 use crate::children::cgroup::Cgroups;
-use crate::clock;
-use crate::logs::logger;
-use crate::reexec::PROGRAM;
+use crate::common::{PROGRAM, clock, logger};
 use base::Time;
 use sys::file::safe_directory;
 use sys::process;
-use units::control::{Change, Node, Status, Usage};
+use units::control::{Change, Status, Usage, status};
 use units::unit::Machine;
 
 /// The minimum time between two writes. Changes within that time are written together.
@@ -37,7 +35,7 @@ pub struct StatusWriter {
     retry: Option<Time>,
     pause: Duration,
     /// The node's part of the document.
-    pub node: Node,
+    pub node: status::Node,
     /// The hash of the state that was last written.
     written: u64,
     /// The hash of `Machine::stamp` and of the node at the last check. It is cheap to compute, and tells whether
@@ -65,10 +63,15 @@ pub struct StatusWriter {
 
 impl StatusWriter {
     /// Creates the writer of `DIRECTORY/status.json`. `node` is the node's part of the document.
-    pub fn new(directory: Option<&Path>, node: Node) -> StatusWriter {
+    pub fn new(directory: Option<&Path>, node: status::Node) -> StatusWriter {
         let [time_zone, time_zone_directory] = ["TZ", "TZDIR"].map(|name| std::env::var(name).ok());
-        let node =
-            Node { program: PROGRAM.to_owned(), pid: process::own_pid(), time_zone, time_zone_directory, ..node };
+        let node = status::Node {
+            program: PROGRAM.to_owned(),
+            pid: process::own_pid(),
+            time_zone,
+            time_zone_directory,
+            ..node
+        };
         StatusWriter { file: directory.map(StatusFile::new), pause: MIN_RETRY_DELAY, node, ..StatusWriter::default() }
     }
 
@@ -218,7 +221,7 @@ impl StatusWriter {
         state_hash: u64,
         print: bool,
     ) {
-        let node = Node { requests: machine.request_counts().clone(), ..self.node.clone() };
+        let node = status::Node { requests: machine.request_counts().clone(), ..self.node.clone() };
         let views = machine.views(now);
         let goal = machine.goal();
         let wall_clock_millis = wall_clock_millis(now);
@@ -264,7 +267,7 @@ fn wall_clock_millis(now: Time) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::clock;
+    use crate::common::clock;
     use base::Time;
 
     #[test]

@@ -10,7 +10,8 @@ use nix::libc::{SIGINT, SIGKILL, SIGPWR, SIGQUIT, SIGTERM};
 
 use super::SPARE_OPTION;
 use crate::children::sweep::{self, ForeignChild, Sweep};
-use crate::startup::detect_container::Platform;
+use crate::common::logger;
+use crate::common::platform::Platform;
 use base::signal::RTMIN;
 use sys::machine::power;
 use sys::process::{self, exit};
@@ -26,11 +27,11 @@ const EXIT_STATUS: u8 = 70;
 /// Installs the handlers for panics and faults. They log one line. Then this process continues from the last snapshot,
 /// if there is one, or becomes a minimal reaper under the same pid, which does not signal `foreign`.
 pub fn arm(platform: Platform, foreign: &[ForeignChild]) {
-    reexec::install_fault_handler(reaper_arguments(platform, foreign), crate::logs::logger::console());
+    reexec::install_fault_handler(reaper_arguments(platform, foreign), logger::console());
 
     let foreign = foreign.to_vec();
     std::panic::set_hook(Box::new(move |panic| {
-        crate::logs::logger::to_console();
+        logger::to_console();
         let payload = panic.payload();
         let cause = match payload.downcast_ref::<&str>() {
             Some(text) => Some(*text),
@@ -43,16 +44,16 @@ pub fn arm(platform: Platform, foreign: &[ForeignChild]) {
         } else {
             "keeping the children and reaping, no unit is started again"
         };
-        crate::logs::logger::text(&format!(
+        logger::text(&format!(
             "{}: error: unable to go on: {}{at}; {next}\n",
-            crate::logs::logger::PROGRAM,
+            logger::PROGRAM,
             cause.unwrap_or("a panic"),
         ));
 
         let errno = reexec::recover_from_panic();
-        crate::logs::logger::text(&format!(
+        logger::text(&format!(
             "{}: warning: unable to run our own program again: {}; reaping in the broken one\n",
-            crate::logs::logger::PROGRAM,
+            logger::PROGRAM,
             errno.desc()
         ));
         exit(reap(platform, foreign.clone()));
@@ -61,7 +62,7 @@ pub fn arm(platform: Platform, foreign: &[ForeignChild]) {
 
 /// The arguments that start our program as the reaper.
 fn reaper_arguments(platform: Platform, foreign: &[ForeignChild]) -> Vec<CString> {
-    let fixed = [crate::logs::logger::PROGRAM, "--mode", platform.word(), "--rescue"];
+    let fixed = [logger::PROGRAM, "--mode", platform.word(), "--rescue"];
     let spared = foreign.iter().map(|child| format!("{SPARE_OPTION}{child}"));
     let words = fixed.map(str::to_owned).into_iter().chain(spared);
     words.filter_map(|word| CString::new(word).ok()).collect()

@@ -3,22 +3,23 @@
 use std::collections::BTreeSet;
 use std::os::fd::RawFd;
 
-use super::saved_state;
-use crate::logs::log_throttle::LogThrottle;
-use crate::startup::detect_container::Platform;
+use crate::children::notify_sockets::SavedSocket;
+use crate::children::saved_process::SavedProcess;
+use crate::common::log_throttle::LogThrottle;
+use crate::common::platform::Platform;
+use crate::control::manager_notify::Announced;
+use crate::logs::SavedPipe;
 use crate::table::table_files::TableFiles;
 use base::{Signal, Time};
 use sys::signal::SignalState;
-use units::control::Node;
-use units::unit::snapshot::codec::{Codec, Record, Scalar as _, push_word, record};
-use units::unit::{Pid, Role, Table, UnitId};
+use units::control::status;
+use units::unit::snapshot::codec::{Codec, Record, record};
+use units::unit::{Role, Table, UnitId};
 
 /// The name of the section for [`SavedNode`].
 pub const NODE_SECTION: &str = "node";
 /// The name of the section for [`SocketsAndPipes`], which changes with the unit table.
 pub const SOCKETS_AND_PIPES_SECTION: &str = "wires";
-/// The first part of the section names for [`SavedProcess`]; the second is the pid.
-pub const PROCESS_SECTION: &str = "process";
 /// The name of the section for the files of the unit table, which rarely changes.
 pub const FILES_SECTION: &str = "table";
 
@@ -32,7 +33,7 @@ pub struct SavedNode {
     /// The path of `logd`, if it was found.
     pub logd: Option<String>,
     /// The node's part of the status. If the table was `reading`, the next program starts that reload again.
-    pub report: Node,
+    pub report: status::Node,
     /// Whether there is a runtime directory.
     pub runtime: bool,
     /// The number of the runtime directory; 0 counts as 1.
@@ -73,52 +74,11 @@ pub struct SavedNode {
     pub log_throttle: LogThrottle,
 }
 
-/// A process of a unit.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct SavedProcess {
-    /// Its pid, which is part of the section's name.
-    pub pid: Pid,
-    pub unit: UnitId,
-    pub role: Role,
-    /// Its exec pipe.
-    pub exec: Option<RawFd>,
-    /// The descriptor on which it reports readiness.
-    pub ready_fd: Option<RawFd>,
-    /// Its pidfd, if the kernel may reap it.
-    pub pidfd: Option<RawFd>,
-    /// For a main process: the number of out-of-memory kills in its cgroup at its start.
-    pub kills: Option<u64>,
-    /// Its start time, if PID 1 polls it.
-    pub polled: Option<u64>,
-}
-
 /// The notify sockets and the log pipes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SocketsAndPipes {
-    pub sockets: Vec<Socket>,
-    pub pipes: Vec<Pipe>,
-}
-
-/// A unit's notify socket.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Socket {
-    pub unit: UnitId,
-    pub path: String,
-    pub number: RawFd,
-}
-
-/// A log pipe. `unit` is `None` for PID 1's own, and for that of a removed unit.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Pipe {
-    pub unit: Option<UnitId>,
-    pub name: String,
-    /// The limits of its log files: their size and their number.
-    pub size: u64,
-    pub keep: u16,
-    /// Its lines have no prefix on standard output.
-    pub bare: bool,
-    pub read: RawFd,
-    pub write: Option<RawFd>,
+    pub sockets: Vec<SavedSocket>,
+    pub pipes: Vec<SavedPipe>,
 }
 
 record! {
@@ -148,66 +108,7 @@ record! {
         sweep_again: defaulted "sweep-again",
         log_throttle: flat,
     }
-    Announced { ready: defaulted "announced-ready", stopping: defaulted "announced-stopping", }
-    SavedProcess {
-        pid: skip,
-        unit: flat,
-        role: required "role",
-        exec: defaulted "exec",
-        ready_fd: defaulted "line",
-        pidfd: defaulted "pidfd",
-        kills: defaulted "kills",
-        polled: defaulted "polled",
-    }
     SocketsAndPipes { sockets: list "socket", pipes: list "pipe", }
-    Socket { unit: flat, path: required "path", number: required "fd", }
-    Pipe {
-        unit: optional "of",
-        name: required "name",
-        size: required "size",
-        keep: required "keep",
-        bare: defaulted "bare",
-        read: required "read",
-        write: defaulted "write",
-    }
-    TableFiles { chosen: skip, texts: flat, former: list "former", }
-}
-
-impl Record for LogThrottle {
-    fn visit(&mut self, codec: &mut Codec<'_>) {
-        codec.pairs("said", "signal", "at", &mut self.0);
-    }
-}
-
-impl SavedProcess {
-    /// Parses the section of a process, whose pid is `name`; `None` if the process is gone.
-    pub fn read(name: &str, codec: &mut Codec<'_>) -> Option<SavedProcess> {
-        let mut gone = false;
-        codec.defaulted("gone", &mut gone);
-        if gone {
-            return None;
-        }
-        let Some(pid) = name.parse::<i32>().ok().filter(|pid| *pid > 1) else {
-            codec.refuse(|of| format!("{name} is no {of}"));
-            return None;
-        };
-
-        let mut saved_process = SavedProcess { pid: Pid(pid), ..SavedProcess::default() };
-        saved_process.visit(codec);
-        Some(saved_process)
-    }
-
-    /// Writes the section of the process `pid`; with `None`, the section tells that the process is gone.
-    pub fn write(pid: i32, saved_process: Option<SavedProcess>, table: &Table, out: &mut String) {
-        push_word("[process.", out);
-        pid.write(out);
-        push_word("]\n", out);
-        let mut codec = Codec::write(out, table);
-        match saved_process {
-            Some(mut saved_process) => saved_process.visit(&mut codec),
-            None => codec.required("gone", &mut true),
-        }
-    }
 }
 
 impl SavedNode {
@@ -232,17 +133,10 @@ pub fn write_section(name: &str, part: &mut impl Record, table: &Table, out: &mu
     part.visit(&mut Codec::write(out, table));
 }
 
-/// The messages already sent to the manager.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Announced {
-    pub ready: bool,
-    pub stopping: bool,
-}
-
 /// The section with the files of the unit table.
 pub fn stable(source: &TableFiles) -> String {
     let mut out = String::new();
-    saved_state::write_section(FILES_SECTION, &mut source.clone(), &Table::default(), &mut out);
+    write_section(FILES_SECTION, &mut source.clone(), &Table::default(), &mut out);
     out
 }
 
@@ -254,13 +148,14 @@ pub fn spawn_key_of(unit: UnitId, role: Role) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::startup::detect_container::Platform;
+    use crate::children::saved_process::PROCESS_SECTION;
+    use crate::common::platform::Platform;
     use crate::table::table_files::{FileTexts, TableFiles};
     use base::Time;
     use sys::signal::SignalSet;
-    use units::control::{Change, Node, ReexecCounts, Reload};
+    use units::control::{Change, ReexecCounts, Reload};
     use units::unit::snapshot::DELTA_MARKER;
-    use units::unit::{ReloadEffect, Role, Snapshot, Unit};
+    use units::unit::{Pid, ReloadEffect, Role, Snapshot, Unit};
 
     /// Every section of the saved state survives a round trip through the text of a snapshot.
     #[test]
@@ -270,7 +165,7 @@ mod tests {
             path: "/init \"1\"".into(),
             platform: Platform::Appliance,
             logd: Some("/logd".into()),
-            report: Node {
+            report: status::Node {
                 program: "clusteros-init 0.1.0".into(),
                 started: Time::from_nanos(7),
                 table: Reload {
@@ -287,7 +182,7 @@ mod tests {
                     }],
                 },
                 renewals: ReexecCounts { done: 1, refused: 2, refusal: Some("no\n".into()), broken: 4 },
-                ..Node::default()
+                ..status::Node::default()
             },
             runtime: true,
             directory: 2,
@@ -310,10 +205,18 @@ mod tests {
                 polled: Some(4242),
             }],
             sockets_and_pipes: SocketsAndPipes {
-                sockets: vec![Socket { unit: UnitId(0), path: "@x".into(), number: 13 }],
+                sockets: vec![SavedSocket { unit: UnitId(0), path: "@x".into(), number: 13 }],
                 pipes: vec![
-                    Pipe { unit: None, name: "init".into(), size: 1, keep: 2, bare: false, read: 4, write: Some(5) },
-                    Pipe {
+                    SavedPipe {
+                        unit: None,
+                        name: "init".into(),
+                        size: 1,
+                        keep: 2,
+                        bare: false,
+                        read: 4,
+                        write: Some(5),
+                    },
+                    SavedPipe {
                         unit: Some(UnitId(1)),
                         name: "b.c".into(),
                         size: 9,

@@ -1,43 +1,37 @@
-//! Makes the node from a unit table and the command line.
+//! Makes the parts of a node from a unit table and the command line.
 
-use std::ffi::OsString;
 use std::fs;
 use std::os::fd::IntoRawFd;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-use log::LevelFilter;
-
-use super::detect_container::Platform;
-use super::options::Options;
 use super::{boot, table_choice};
 use crate::children::cgroup::Cgroups;
 use crate::children::cgroup_delegation::prepare_cgroups;
 use crate::children::spawn::{SpawnContext, first_in_path};
-use crate::children::sweep::{self, ForeignChild};
-use crate::event_loop::Node;
-use crate::exit;
-use crate::logs::logger;
-use crate::reexec::{Invocation, Reexec};
+use crate::children::sweep::ForeignChild;
+use crate::common::logger;
+use crate::common::platform::Platform;
+use crate::node::Parts;
+use crate::options::Options;
+use crate::reexec::Invocation;
+use crate::table::builtin_units::assemble;
 use crate::table::table_files::TableFiles;
 use crate::table::table_loader::{Failure, Host, Loaded};
 use sys::program::{arguments, reexec};
 use sys::{descriptor, process};
-use units::unit::{Event, Table};
 
-pub(crate) const LOG_DIRECTORY: &str = "/var/log/cluster-os";
-
-/// Starts a new node with the table that was `read`. It is not inlined, so that its locals do not stay in the caller's
-/// stack frame, which exists as long as the node.
+/// Prepares the host for a new node with the table that was `read`. It is not inlined, so that its locals do not stay
+/// in the caller's stack frame, which exists as long as the node.
 ///
 /// # Errors
 /// The exit status, if nothing was started.
 #[inline(never)]
-pub(crate) fn start_node(
+pub(crate) fn prepare(
     read: Result<Option<Loaded>, Failure>,
     options: Options,
     host: Host,
     foreign: Vec<ForeignChild>,
-) -> Result<Box<Node>, u8> {
+) -> Result<Parts, u8> {
     let Host { signal_state, platform } = host;
     let is_machine = platform == Platform::Appliance;
     let has_table = is_machine || matches!(read, Ok(Some(_)));
@@ -63,50 +57,12 @@ pub(crate) fn start_node(
     }
 
     let logd = find_logd();
-    apply_verbosity(&options);
+    options.apply_verbosity();
     let table = assemble(table, logd.as_deref(), &options.command);
     let null = fs::File::options().read(true).write(true).open("/dev/null").ok().map(IntoRawFd::into_raw_fd);
     let context = SpawnContext::new(signal_state, options.command, inherited, null, platform);
     let cgroups = Cgroups::new(prepare_cgroups(is_machine, mounts));
-    let reexec = Reexec { call, logd, ..Reexec::default() };
-    let mut node =
-        Node::new((table, skips), source, context, platform, cgroups, reexec).map(Box::new).map_err(|errno| {
-            log::error!("unable to read signals: {}; nothing was started", errno.desc());
-            exit::INTERNAL
-        })?;
-    if let Some(budget) = options.budget {
-        node.machine.allow(budget);
-    }
-    node.warn_of_short_budget();
-    node.dispatch(Event::Tick);
-
-    // Work for which no unit waits follows after the start of the first units.
-    node.publish();
-    node.cgroups.log_missing_features(node.machine.table());
-    if let Some(initctl) = node.reexec.initctl() {
-        warn_of_other_initctl(&initctl);
-    }
-    if sweep::children().is_none() {
-        log::warn!(
-            "unable to see our children: there is no /proc of ours; at the end orphans are killed without a grace"
-        );
-    }
-    Ok(node)
-}
-
-pub(crate) fn apply_verbosity(options: &Options) {
-    if options.verbose > 0 {
-        log::set_max_level(LevelFilter::Debug);
-    }
-}
-
-/// Adds the built-in units to the table: `logd`, and the command of the command line.
-pub(crate) fn assemble(table: Table, logd: Option<&str>, command: &[OsString]) -> Table {
-    let table = match logd {
-        Some(path) => table.with_logd([path, "--dir", LOG_DIRECTORY, "--stdout"].map(str::to_owned).to_vec()),
-        None => table,
-    };
-    table.with_main(command.iter().map(|word| word.to_string_lossy().into_owned()).collect())
+    Ok(Parts { table, skips, source, context, platform, cgroups, call, logd, budget: options.budget })
 }
 
 /// The path of our program. Without `/proc` it is `argv[0]`, if that has a directory.
@@ -128,20 +84,4 @@ fn find_logd() -> Option<String> {
         );
     }
     found.map(|path| path.display().to_string())
-}
-
-/// Warns if `PATH` leads to another `initctl` than `ours`. Base images of Ubuntu have an `initctl` that only exits with
-/// 0.
-fn warn_of_other_initctl(ours: &str) {
-    let Some(first) = first_in_path("initctl").filter(|first| first != Path::new(ours)) else { return };
-    // A file of the same length is taken for a copy of our `initctl`, or for a link to it.
-    let length = |path: &Path| fs::metadata(path).map(|file| file.len()).ok();
-    let Some(own_length) = length(Path::new(ours)) else { return };
-    if length(&first) != Some(own_length) {
-        log::warn!(
-            "{} comes before {ours} in PATH, so a healthcheck with initctl asks another program; delete that file, or \
-             install ours in /usr/local/bin",
-            first.display()
-        );
-    }
 }

@@ -5,7 +5,7 @@ use std::ffi::CString;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind};
 use std::os::fd::AsFd;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, symlink};
+use std::os::unix::fs::{DirBuilderExt, symlink};
 use std::path::Path;
 use std::{collections::BTreeSet, env};
 
@@ -13,6 +13,7 @@ use nix::mount::{MsFlags, mount};
 use nix::sys::stat::{Mode, SFlag, makedev, mknod};
 use nix::unistd::{AccessFlags, access, sethostname};
 
+use crate::common::mounts::{MOUNTINFO, is_mounted};
 use sys::Errno;
 use sys::file::kernel_files;
 use sys::machine::kernel_module;
@@ -23,10 +24,6 @@ use units::boot::{BootAction, BootStep, Facts, MountFlag, Severity, plan};
 
 /// The list of modules to load, one a line.
 const MODULES_FILE: &str = "/etc/cluster-os/modules";
-
-/// The kernel's list of mounts. Reading and parsing it takes up to a sixth of the startup time of PID 1. It is the list
-/// of this thread, because a thread of a test may have its own mounts.
-pub const MOUNTINFO: &str = "/proc/thread-self/mountinfo";
 
 /// Performs the boot plan of a machine (`appliance`) or of a container. Only PID 1 may call this, because the mounts
 /// belong to the init. Returns the failures, and the text of [`MOUNTINFO`], if it was read and nothing was mounted
@@ -64,14 +61,6 @@ fn facts(appliance: bool) -> (Facts, Option<String>) {
         node_name: env::var("NODE_NAME").ok().filter(|name| !name.is_empty()),
     };
     (facts, mounts)
-}
-
-/// Whether another file system is mounted at `path`. False for a mount of the file system that the parent directory is
-/// on.
-pub fn is_mounted(path: &str) -> bool {
-    let device = |path: &Path| fs::symlink_metadata(path).map(|found| found.dev()).ok();
-    let path = Path::new(path);
-    device(path).is_some_and(|own| path.parent().and_then(device) != Some(own))
 }
 
 /// Performs the steps in their order. Logs each failure at the level of its severity, and returns all of them.

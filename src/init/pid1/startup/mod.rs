@@ -2,8 +2,6 @@
 
 pub(crate) mod assembly;
 pub(crate) mod boot;
-pub(crate) mod detect_container;
 pub(crate) mod nested_instance;
-pub(crate) mod options;
 pub(crate) mod preparation;
 pub(crate) mod table_choice;

@@ -7,8 +7,8 @@ use std::fs;
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 
-use super::options;
 use crate::control::runtime_directory;
+use crate::options;
 use crate::table::table_files::{self, identity};
 use sys::file::lock::Holder;
 use sys::process;

@@ -5,11 +5,10 @@ use std::path::Path;
 
 use log::LevelFilter;
 
-use super::detect_container::Platform;
-use super::options::Options;
 use crate::children::sweep::ForeignChild;
-use crate::exit;
-use crate::logs::logger;
+use crate::common::platform::Platform;
+use crate::common::{exit, logger};
+use crate::options::Options;
 use crate::reexec::rescue;
 use sys::program::{arguments, entry_point};
 use sys::{SignalState, descriptor, process};

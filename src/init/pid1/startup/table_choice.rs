@@ -3,11 +3,11 @@
 use std::ffi::OsString;
 use std::path::PathBuf;
 
-use super::detect_container::Platform;
 use super::nested_instance;
-use super::options::{self, Options};
-use crate::exit;
-use crate::output::log_errors;
+use crate::common::exit;
+use crate::common::output::log_errors;
+use crate::common::platform::Platform;
+use crate::options::{self, Options};
 use crate::table::table_files::{TABLE_DIRECTORY, TABLE_FILE};
 use crate::table::table_loader::{Failure, Host, Loaded};
 use sys::process;

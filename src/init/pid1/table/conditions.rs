@@ -5,7 +5,7 @@ use std::ffi::OsStr;
 use std::path::Path;
 
 use crate::children::spawn::{self, SpawnContext};
-use crate::startup::detect_container::Platform;
+use crate::common::platform::Platform;
 use units::unit::{Table, Unit, When};
 
 /// The units to skip, each with the reason why its `when` does not hold. May block on a disk. If `when` names a

@@ -5,7 +5,8 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsE
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use crate::logs::logger;
+use crate::common::logger;
+use crate::common::retry::retry_once;
 use base::drop_in::{self, DropIn};
 use base::text;
 use sys::file::file_error::dangling;
@@ -15,6 +16,7 @@ use sys::process;
 use units::control::status::{PRIVATE_DIR_PARENTS, is_private_directory};
 use units::unit::Table;
 use units::unit::parser::{self, MAX_TABLE_BYTES, TOO_LARGE_MESSAGE};
+use units::unit::snapshot::codec::record;
 use units::unit::table::SHIPPED_TABLE;
 
 pub const TABLE_DIRECTORY: &str = "/etc/cluster-os";
@@ -44,6 +46,10 @@ pub struct TableFiles {
     pub texts: FileTexts,
     /// The files of earlier tables that still have units which are not down, newest first.
     pub former: Vec<FileTexts>,
+}
+
+record! {
+    TableFiles { chosen: skip, texts: flat, former: list "former", }
 }
 
 /// The device and inode of a file, by which two paths are compared.
@@ -155,12 +161,6 @@ fn entries(directory: &Path) -> io::Result<Vec<PathBuf>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
         read => read,
     }
-}
-
-/// Calls `attempt` a second time if it fails, for example for lack of memory or descriptors. This is for calls that
-/// nothing else repeats: a machine must not come up without its units.
-pub fn retry_once<T, E>(mut attempt: impl FnMut() -> Result<T, E>) -> Result<T, E> {
-    attempt().or_else(|_| attempt())
 }
 
 /// Parses the table in `texts`.

@@ -7,17 +7,16 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use nix::fcntl::{AT_FDCWD, OFlag, OpenHow, ResolveFlag, openat2};
-use nix::sys::stat::{SFlag, fstat};
+use nix::sys::stat::SFlag;
 use nix::unistd::{AccessFlags, access};
 
 use super::conditions;
 use super::table_files::{self, FileTexts};
 use crate::children::spawn::{self, SpawnContext};
-use crate::logs::logger;
-use crate::startup::detect_container::Platform;
+use crate::common::logger;
+use crate::common::mounts::nonblocking_file_type;
+use crate::common::platform::Platform;
 use sys::Errno;
-use sys::file::mount;
 use sys::signal::{MAX_SIGNAL, SignalSet, SignalState};
 use sys::spawn::worker_process::{self, Aborted};
 use units::control::{Mode, SignalAction, meaning};
@@ -208,24 +207,4 @@ fn are_nonblocking(chosen: Option<&Path>) -> bool {
     }
     let Ok(entries) = std::fs::read_dir(drop_in_directory) else { return false };
     entries.flatten().all(|entry| is_nonblocking(&entry.path()))
-}
-
-/// The type of the file `path`, found without blocking; no bits if it does not exist. `None` if it is neither on the
-/// mount of the root directory nor on a file system in memory, or if the kernel cannot tell (before Linux 5.6).
-pub fn nonblocking_file_type(path: &Path) -> Option<SFlag> {
-    /// `RESOLVE_CACHED`: fails instead of asking a file system for a name.
-    const CACHED: ResolveFlag = ResolveFlag::from_bits_retain(0x20);
-    let how = |resolve| OpenHow::new().flags(OFlag::O_PATH | OFlag::O_CLOEXEC).resolve(resolve);
-    let opened = match openat2(AT_FDCWD, path, how(ResolveFlag::RESOLVE_NO_XDEV)) {
-        Err(Errno::EXDEV) => {
-            let directory = openat2(AT_FDCWD, path.parent()?, how(CACHED)).ok().filter(mount::is_in_memory)?;
-            openat2(&directory, path.file_name()?, how(ResolveFlag::RESOLVE_NO_XDEV))
-        }
-        opened => opened,
-    };
-    match opened {
-        Ok(file) => fstat(&file).ok().map(|known| SFlag::from_bits_truncate(known.st_mode & SFlag::S_IFMT.bits())),
-        Err(Errno::ENOENT) => Some(SFlag::empty()),
-        Err(_) => None,
-    }
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use base::Time;
+use units::unit::snapshot::codec::{Codec, Record};
 
 /// A signal is not logged again within this time.
 const MIN_LOG_INTERVAL: Duration = Duration::from_secs(1);
@@ -21,5 +22,11 @@ impl LogThrottle {
             self.0.insert(number, now);
         }
         !recent
+    }
+}
+
+impl Record for LogThrottle {
+    fn visit(&mut self, codec: &mut Codec<'_>) {
+        codec.pairs("said", "signal", "at", &mut self.0);
     }
 }

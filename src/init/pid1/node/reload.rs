@@ -1,14 +1,13 @@
-//! Reloads the unit table, and publishes the files of the running one.
+//! Reloads the unit table.
 //!
 //! A separate process ([`Reader`]) reads the files. PID 1 continues as usual until that process has exited, and then
 //! uses its result.
 
-use super::table_reader::{ReadResult, Reader};
-use super::{table_files, table_loader};
-use crate::children::fd_limit;
-use crate::clock::time;
-use crate::event_loop::Node;
-use crate::logs::logger;
+use super::Node;
+use crate::common::clock::time;
+use crate::common::fd_limit;
+use crate::table::table_reader::{ReadResult, Reader};
+use crate::table::{table_files, table_loader};
 use units::control::Change;
 use units::unit::{Difference, Event, ExitReason, ReloadEffect, ReloadResult, UnitId};
 
@@ -29,7 +28,7 @@ enum Refusal {
 
 impl Node {
     /// Starts a reload. If one is in progress, one more follows it, for all requests that come in the meantime.
-    pub(crate) fn request_reload(&mut self) {
+    pub(super) fn request_reload(&mut self) {
         if self.state.reader.is_some() {
             self.state.read_again = true;
             return;
@@ -38,7 +37,7 @@ impl Node {
             return self.not_reloaded(&Refusal::Other("the node is shutting down".to_owned()));
         }
         self.runtime.check_if_changed(time());
-        match Reader::start(&self.context, self.platform, self.source.chosen.as_deref(), &mut self.reaping) {
+        match Reader::start(&self.context, self.platform, self.source.chosen.as_deref(), &mut self.children.reaping) {
             Ok(reader) => {
                 self.status_writer.node.table.reading = true;
                 self.state.reader = Some(reader);
@@ -48,7 +47,7 @@ impl Node {
     }
 
     /// If `pid` was the reader, reloads the table with its result. Returns whether it was.
-    pub(crate) fn handle_reader_exit(&mut self, pid: i32, how: ExitReason) -> bool {
+    pub(super) fn handle_reader_exit(&mut self, pid: i32, how: ExitReason) -> bool {
         let Some(reader) = self.state.reader.take_if(|reader| reader.pid == pid) else { return false };
         self.status_writer.node.table.reading = false;
         // Save that the reading has ended. Otherwise, if the new table crashed PID 1, the next program would read it
@@ -88,7 +87,7 @@ impl Node {
         let ReloadResult { moves, differences } =
             self.machine.reload(time(), table, skips).map_err(|why| Refusal::Other(why.to_owned()))?;
 
-        self.processes.renumber(&moves);
+        self.children.processes.renumber(&moves);
         self.state.pending_searches.retain_mut(|(unit, ..)| {
             let Some(new_id) = moves.of(*unit) else { return false };
             *unit = new_id;
@@ -98,7 +97,7 @@ impl Node {
         let table = self.machine.table();
         fd_limit::raise(table.units.len(), self.platform);
         let notify = self.runtime.notify();
-        self.cgroups.warn(table);
+        self.children.cgroups.warn(table);
         self.notify_sockets.renumber(&moves);
         self.notify_sockets.create_missing(table, notify.as_deref());
 
@@ -111,7 +110,7 @@ impl Node {
     }
 
     /// Warns of units whose stop may take longer than a shutdown allows.
-    pub(crate) fn warn_of_short_budget(&self) {
+    pub(super) fn warn_of_short_budget(&self) {
         if let Some(text) = self.machine.budget_warning() {
             log::warn!("{text}");
         }
@@ -158,26 +157,12 @@ impl Node {
     }
 
     /// Closes the socket and the log pipe of a removed unit, and marks its cgroup for removal.
-    pub(crate) fn forget(&mut self, unit: UnitId) {
+    pub(super) fn forget(&mut self, unit: UnitId) {
         if let Some(unit) = self.machine.unit(unit) {
-            self.cgroups.mark_for_removal(&unit.name);
+            self.children.cgroups.mark_for_removal(&unit.name);
         }
         self.notify_sockets.forget(unit);
         self.logs.forget(unit);
-    }
-
-    /// Copies the files of the running table to the runtime directory, for `initctl reload --plan`.
-    pub(crate) fn publish(&self) {
-        let Some(directory) = self.runtime.directory() else { return };
-        if let Err(error) =
-            table_files::publish(directory, &self.source.texts, self.status_writer.node.table.generation)
-        {
-            log::warn!(
-                "unable to keep a copy of the unit table under {}: {}; initctl reload --plan cannot be answered",
-                directory.display(),
-                logger::cause(&error)
-            );
-        }
     }
 }
 

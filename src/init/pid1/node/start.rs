@@ -3,15 +3,13 @@
 use std::ffi::CString;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 
-use super::cgroup::WITHOUT_MARKS;
-use super::fd_limit;
-use super::process_table::Process;
-use super::ready_fd::ReadyFd;
-use super::spawn::StartSettings;
-use crate::clock::time;
-use crate::event_loop::Node;
-use crate::logs::logger;
-use crate::reexec::fault_injection;
+use super::Node;
+use crate::children::cgroup::WITHOUT_MARKS;
+use crate::children::process_table::Process;
+use crate::children::ready_fd::ReadyFd;
+use crate::children::spawn::StartSettings;
+use crate::common::clock::time;
+use crate::common::{fault_injection, fd_limit, logger};
 use sys::Errno;
 use sys::program::snapshot_memfd::SpawnRecord;
 use sys::socket::received_fds;
@@ -29,7 +27,7 @@ const MAX_LIMIT_WARNINGS: usize = 1000;
 
 impl Node {
     /// Creates the process of `unit` for `role`, and returns its pid.
-    pub(crate) fn spawn(&mut self, id: UnitId, role: Role) -> Result<i32, Errno> {
+    pub(super) fn spawn(&mut self, id: UnitId, role: Role) -> Result<i32, Errno> {
         let unit = self.machine.unit(id).ok_or(Errno::EINVAL)?;
         let started = match role {
             Role::Stop | Role::Finish => self.machine.as_started(id),
@@ -45,7 +43,7 @@ impl Node {
             notify: notify.as_deref(),
             output: writer.map(|(output, _)| output),
             log: writer.map_or(LogPipe::Unchanged, |(_, log)| log),
-            cgroup: self.cgroups.membership(unit, role),
+            cgroup: self.children.cgroups.membership(unit, role),
             watchdog: if role == Role::Main { unit.watchdog } else { None },
             folders: if role == Role::Main { &unit.attributes.folders } else { &[] },
             ..StartSettings::default()
@@ -102,7 +100,7 @@ impl Node {
             Some((spawn_record, pidfd)) => (spawn_record, Some(pidfd)),
             None => (&unsaved, None),
         };
-        let spawned = self.reaping.spawn(&program, spawn_record, pidfd);
+        let spawned = self.children.reaping.spawn(&program, spawn_record, pidfd);
         drop(marking);
 
         let Spawned { pid, exec, pidfd: _, shared_with_child } = spawned?;
@@ -113,7 +111,7 @@ impl Node {
     }
 
     /// Records a new process of a unit.
-    pub(crate) fn register_process(&mut self, pid: i32, process: Process) {
+    pub(super) fn register_process(&mut self, pid: i32, process: Process) {
         let unit = self.machine.unit(process.unit);
         let (is_main, is_logd) = unit.map_or((false, false), |unit| (unit.main, unit.last));
         if is_main {
@@ -122,12 +120,13 @@ impl Node {
         if is_logd {
             self.logs.log_to_logd();
         }
-        self.processes.insert(pid, process);
+        self.children.processes.insert(pid, process);
     }
 
     /// Handles the results of exec that have arrived.
-    pub(crate) fn handle_exec_outcomes(&mut self) {
+    pub(super) fn handle_exec_outcomes(&mut self) {
         let ready: Vec<i32> = self
+            .children
             .processes
             .starting()
             .filter(|(_, process)| process.exec.as_ref().is_some_and(|exec| self.state.wait.ready(exec.as_raw_fd())))
@@ -142,15 +141,15 @@ impl Node {
     /// Reads the result of the exec of `pid`, passes it to the state machine, and returns the exec pipe. The caller
     /// keeps the pipe open until a snapshot is saved: after a crash before that, the next program reads the result from
     /// the pipe again.
-    pub(crate) fn handle_exec_outcome(&mut self, pid: i32) -> Option<OwnedFd> {
+    pub(super) fn handle_exec_outcome(&mut self, pid: i32) -> Option<OwnedFd> {
         let mut reports = StartReports::default();
-        let outcome = self.processes.exec_outcome(pid, &mut reports);
+        let outcome = self.children.processes.exec_outcome(pid, &mut reports);
         let StartReports { shortfalls, interpreter } = reports;
         shortfalls.into_iter().for_each(|shortfall| self.warn_not_granted(pid, shortfall));
 
         let outcome = outcome?;
-        let exec_pipe = self.processes.get_mut(pid).and_then(|process| process.exec.take());
-        let unit = self.processes.get(&pid).and_then(|process| self.machine.unit(process.unit));
+        let exec_pipe = self.children.processes.get_mut(pid).and_then(|process| process.exec.take());
+        let unit = self.children.processes.get(&pid).and_then(|process| self.machine.unit(process.unit));
 
         if outcome.is_err() && unit.is_some_and(|unit| unit.last) {
             // `logd` did not start, so nothing reads the log pipe. Our own log lines, including the reason, go to the
@@ -159,7 +158,7 @@ impl Node {
             self.logs.release_syslog();
         }
         if outcome.is_ok() {
-            self.processes.execed(pid);
+            self.children.processes.execed(pid);
         }
 
         self.dispatch(match outcome {
@@ -175,7 +174,9 @@ impl Node {
     /// Logs once that the process `pid` was not granted a limit.
     fn warn_not_granted(&mut self, pid: i32, shortfall: DeniedAttribute) {
         // The other commands of a unit have the same limits as its main process: one warning is enough.
-        let Some(process) = self.processes.get(&pid).filter(|process| process.role == Role::Main) else { return };
+        let Some(process) = self.children.processes.get(&pid).filter(|process| process.role == Role::Main) else {
+            return;
+        };
         let Some(unit) = self.machine.unit(process.unit) else { return };
         let text = messages::not_granted(unit, shortfall);
         if self.state.limit_warnings.len() < MAX_LIMIT_WARNINGS && self.state.limit_warnings.insert(text.clone()) {

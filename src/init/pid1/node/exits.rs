@@ -5,11 +5,11 @@ use std::os::fd::OwnedFd;
 
 use nix::libc;
 
-use super::process_table::Process;
-use super::unit_members::{self, Orphans};
-use crate::clock::time;
-use crate::event_loop::Node;
-use crate::reexec::fault_injection;
+use super::Node;
+use crate::children::process_table::Process;
+use crate::children::unit_members::{self, Orphans};
+use crate::common::clock::time;
+use crate::common::fault_injection;
 use base::signal::Signal;
 use sys::{Errno, process, signal};
 use units::unit::{Event, ExitReason, Pid, Role, UnitId};
@@ -29,19 +29,19 @@ struct ExitedChild {
 
 impl Node {
     /// Handles and reaps the children that have exited, then searches for processes that they have left behind.
-    pub(crate) fn handle_exits(&mut self) {
+    pub(super) fn handle_exits(&mut self) {
         self.state.more = false;
         // Children that the kernel has reaped. Their pidfds report the exit.
-        let has_exits = self.reaping.descriptor().is_some_and(|ends| self.state.wait.ready(ends));
-        if has_exits || self.reaping.deadline().is_some_and(|until| until <= time()) {
-            let ended = self.reaping.take_reaped(time());
+        let has_exits = self.children.reaping.descriptor().is_some_and(|ends| self.state.wait.ready(ends));
+        if has_exits || self.children.reaping.deadline().is_some_and(|until| until <= time()) {
+            let ended = self.children.reaping.take_reaped(time());
             self.handle_reaped(ended);
         }
 
         let mut handled_count = 0;
-        while self.reaping.must_wait() {
+        while self.children.reaping.must_wait() {
             let Some((pid, ended)) = process::peek_exited() else {
-                self.reaping.found_no_child();
+                self.children.reaping.found_no_child();
                 break;
             };
             if handled_count == MAX_EXITS_PER_TURN {
@@ -60,17 +60,17 @@ impl Node {
             self.save_snapshot();
         }
 
-        if self.cgroups.has_pending_removal() {
+        if self.children.cgroups.has_pending_removal() {
             let busy = |name: &str| {
                 let is_of_unit =
                     |process: &Process| self.machine.unit(process.unit).is_some_and(|unit| unit.name == name);
-                self.processes.values().any(is_of_unit)
+                self.children.processes.values().any(is_of_unit)
             };
-            self.cgroups.remove_empty(busy);
+            self.children.cgroups.remove_empty(busy);
         }
 
-        if let Some(signal) = self.sweep_again.take() {
-            let left = self.sweep(signal);
+        if let Some(signal) = self.children.sweep_again.take() {
+            let left = self.children.sweep(&self.machine, signal, self.state.dying);
             self.dispatch(Event::Swept { left });
         }
     }
@@ -81,7 +81,7 @@ impl Node {
         let mut orphans = Orphans::default();
         let mut is_unsaved = false;
         for (unit, group, scope) in std::mem::take(&mut self.state.pending_searches) {
-            let search_result = self.search_leftovers(unit, group, scope, &mut orphans);
+            let search_result = self.children.search_leftovers(&self.machine, unit, group, scope, &mut orphans);
             if matches!(search_result, Event::LeftoversFound { left: false, new_main: None, .. }) {
                 is_unsaved |= self.dispatch_unsaved(search_result);
                 continue;
@@ -90,7 +90,7 @@ impl Node {
             let new_main = unit_members::new_main(&search_result);
             self.dispatch(search_result);
             if let Some((unit, pid)) = new_main {
-                self.confirm_main_process(unit, pid);
+                self.children.confirm_main_process(&self.machine, unit, pid);
             }
         }
         is_unsaved
@@ -119,11 +119,11 @@ impl Node {
     /// Reports the exit of a child to the state machine. `ended` is `None` if the exit status is unknown.
     fn handle_exit(&mut self, pid: i32, ended: Option<ExitReason>) -> ExitedChild {
         self.state.dying = Some(pid);
-        self.sweep.forget(pid);
+        self.children.sweep.forget(pid);
 
         let mut how = ended.unwrap_or(ExitReason::Lost);
         let mut exec_pipe = None;
-        if let Some((unit, role)) = self.processes.get(&pid).map(|process| (process.unit, process.role)) {
+        if let Some((unit, role)) = self.children.processes.get(&pid).map(|process| (process.unit, process.role)) {
             if role == Role::Main && self.was_out_of_memory(unit, how) {
                 how = ExitReason::OutOfMemory;
             }
@@ -134,7 +134,7 @@ impl Node {
             }
 
             // The reports of the process are handled before its exit.
-            self.processes.ended(pid);
+            self.children.processes.ended(pid);
             exec_pipe = self.handle_exec_outcome(pid);
             self.read_ready_fd(pid);
             let messages =
@@ -144,7 +144,9 @@ impl Node {
 
         let unsaved = self.dispatch_unsaved(Event::Exited { pid: Pid(pid), how });
         // No shutdown is under way and no exec is pending, so no further change of the status is expected soon.
-        if self.machine.goal().is_none() && self.processes.starting().all(|(_, process)| process.exec.is_none()) {
+        if self.machine.goal().is_none()
+            && self.children.processes.starting().all(|(_, process)| process.exec.is_none())
+        {
             self.status_writer.skip_debounce();
         }
 
@@ -162,11 +164,11 @@ impl Node {
 
     /// Removes a reaped child from all tables, after the results of its exit are performed and saved.
     fn forget_child(&mut self, ExitedChild { pid, how, .. }: ExitedChild) {
-        self.reaping.forget(pid);
-        match self.processes.remove(pid) {
+        self.children.reaping.forget(pid);
+        match self.children.processes.remove(pid) {
             Some(process) => {
                 if let Some(unit) = self.machine.unit(process.unit) {
-                    self.cgroups.mark_for_removal(&unit.name);
+                    self.children.cgroups.mark_for_removal(&unit.name);
                     // The background tasks of a job stay in its process group, and may be in the middle of a line.
                     let has_tasks = || unit.keeps_tasks && signal::send_group(pid, 0) != Err(Errno::ESRCH);
                     if process.role == Role::Main && self.machine.main_process(process.unit).is_none() && !has_tasks() {
@@ -187,6 +189,6 @@ impl Node {
     fn was_out_of_memory(&self, unit: UnitId, how: ExitReason) -> bool {
         let killed = matches!(how, ExitReason::Signal { signal: Signal(libc::SIGKILL), .. });
         let unit = self.machine.unit(unit);
-        killed && unit.is_some_and(|unit| self.cgroups.was_oom_killed(&unit.name))
+        killed && unit.is_some_and(|unit| self.children.cgroups.was_oom_killed(&unit.name))
     }
 }

@@ -4,6 +4,7 @@ use std::env;
 
 use sys::machine::power;
 use sys::process;
+use units::control::Mode;
 use units::unit::named_enum::named;
 
 named! {
@@ -15,6 +16,16 @@ named! {
         Container = "container",
         /// A machine: the kernel started PID 1, which must never exit.
         Appliance = "appliance",
+    }
+}
+
+impl Platform {
+    /// The mode of PID 1, which decides the meaning of signals.
+    pub fn mode(self) -> Mode {
+        match self {
+            Platform::Container => Mode::Container,
+            Platform::Appliance => Mode::Appliance,
+        }
     }
 }
 

@@ -7,9 +7,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use nix::sys::stat::fstat;
 
-use super::logger;
-use crate::children::fd_limit;
-use crate::reexec::saved_state;
+use crate::common::{fd_limit, logger};
 use sys::program::own_limits;
 use sys::socket::dev_log;
 use sys::spawn::log_pipe::LogPipe;
@@ -18,6 +16,7 @@ use units::logs::line::PROCESS_MARKER;
 use units::logs::output::INIT as OWN_LOG_NAME;
 use units::logs::process_notice::ProcessNotice;
 use units::logs::syslog;
+use units::unit::snapshot::codec::record;
 use units::unit::{IdMap, Log, Role, Table, Unit, UnitId};
 
 /// How long `logd` may leave lines unread, as on a busy disk, before the status says so.
@@ -36,6 +35,32 @@ struct Pipe {
     write: Option<OwnedFd>,
     /// Whether a process has had the write end.
     used: bool,
+}
+
+/// A log pipe in a snapshot. `unit` is `None` for PID 1's own, and for that of a removed unit.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SavedPipe {
+    pub unit: Option<UnitId>,
+    pub name: String,
+    /// The limits of its log files: their size and their number.
+    pub size: u64,
+    pub keep: u16,
+    /// Its lines have no prefix on standard output.
+    pub bare: bool,
+    pub read: RawFd,
+    pub write: Option<RawFd>,
+}
+
+record! {
+    SavedPipe {
+        unit: optional "of",
+        name: required "name",
+        size: required "size",
+        keep: required "keep",
+        bare: defaulted "bare",
+        read: required "read",
+        write: defaulted "write",
+    }
 }
 
 /// The writer of a pipe.
@@ -102,11 +127,11 @@ impl LogPipes {
     /// # Errors
     /// The error of `take`.
     pub fn take_over(
-        pipes: Vec<saved_state::Pipe>,
+        pipes: Vec<SavedPipe>,
         stage: Option<RawFd>,
         take: impl Fn(RawFd) -> Result<OwnedFd, String>,
     ) -> Result<LogPipes, String> {
-        let pipe = |saved_state::Pipe { unit, name, size, keep, bare, read, write }: saved_state::Pipe| {
+        let pipe = |SavedPipe { unit, name, size, keep, bare, read, write }: SavedPipe| {
             let read = take(read)?;
             let owner = match unit {
                 Some(unit) => Owner::Unit(unit),
@@ -122,7 +147,7 @@ impl LogPipes {
     }
 
     /// Describes the pipes for the program that runs after a re-exec.
-    pub fn saved_state(&self) -> Vec<saved_state::Pipe> {
+    pub fn saved_state(&self) -> Vec<SavedPipe> {
         let pipe = |Pipe { owner, name, log, read, write, used: _ }: &Pipe| {
             let Log::File { size, keep, bare } = *log else { return None };
             let unit = match owner {
@@ -131,7 +156,7 @@ impl LogPipes {
             };
             let read = read.as_raw_fd();
             let write = write.as_ref().map(AsRawFd::as_raw_fd);
-            Some(saved_state::Pipe { unit, name: name.clone(), size, keep, bare, read, write })
+            Some(SavedPipe { unit, name: name.clone(), size, keep, bare, read, write })
         };
         self.pipes.iter().filter_map(pipe).collect()
     }

@@ -1,5 +1,7 @@
 //! Parses the command line of `clusteros-init`.
 
+pub(crate) mod progress;
+
 use std::ffi::{OsStr, OsString};
 use std::os::fd::RawFd;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
@@ -9,11 +11,11 @@ use std::vec::IntoIter;
 
 use log::LevelFilter;
 
-use super::detect_container::Platform;
 use crate::children::sweep::ForeignChild;
-use crate::command::progress::Progress;
+use crate::common::platform::Platform;
 use crate::table::table_files::TABLE_DIRECTORY;
 use base::{Signal, duration};
+use progress::Progress;
 use sys::program::arguments;
 use sys::program::reexec::FaultReport;
 use units::control::{CompatInit, Recipient, WrapOptions, wrap_options};
@@ -24,14 +26,14 @@ pub struct Options {
     pub units: Option<PathBuf>,
     /// `--units /etc/cluster-os`: read the default table, also below another init.
     pub reads_default_table: bool,
-    /// `--mode`: overrides what [`super::detect_container::detect`] finds.
+    /// `--mode`: overrides what [`crate::common::platform::detect`] finds.
     pub platform: Option<Platform>,
     /// `--budget`: the maximum duration of a shutdown; `None` for the default.
     pub budget: Option<Duration>,
     /// The command and its arguments; empty if there is none.
     pub command: Vec<OsString>,
     pub task: Task,
-    /// `--drill`: signals crash PID 1, see [`crate::reexec::fault_injection`]. Debug builds only.
+    /// `--drill`: signals crash PID 1, see [`crate::common::fault_injection`]. Debug builds only.
     pub drill: bool,
     /// How to run the command without a unit table.
     pub wrap: WrapOptions,
@@ -178,6 +180,13 @@ fn parse_as(peer: Option<CompatInit>, arguments: impl IntoIterator<Item = OsStri
 }
 
 impl Options {
+    /// Logs debug lines from now on, if `-v` was typed.
+    pub fn apply_verbosity(&self) {
+        if self.verbose > 0 {
+            log::set_max_level(LevelFilter::Debug);
+        }
+    }
+
     /// Whether there is something to do without a unit table.
     pub fn has_command(&self) -> bool {
         !self.command.is_empty() || self.wrap.pause
@@ -377,7 +386,7 @@ fn unknown(option: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::startup::detect_container::Platform;
+    use crate::common::platform::Platform;
     use units::control::CompatInit;
     use units::control::init_compat::Recipient;
 

@@ -3,14 +3,15 @@
 use std::os::fd::AsRawFd;
 use std::time::Duration;
 
-use super::saved_state::{
-    self, NODE_SECTION, SOCKETS_AND_PIPES_SECTION, SavedNode, SavedProcess, SocketsAndPipes, stable,
-};
-use super::{LastSnapshot, RESUME_OPTION, Reexec, SnapshotError, fault_injection};
+use super::Node;
+use super::reexec_state::{LastSnapshot, Reexec, SnapshotError};
+use crate::children::Children;
 use crate::children::ready_fd::ReadyFd;
-use crate::clock::time;
-use crate::event_loop::Node;
-use crate::logs::logger;
+use crate::children::saved_process::SavedProcess;
+use crate::common::clock::time;
+use crate::common::{fault_injection, logger};
+use crate::reexec::RESUME_OPTION;
+use crate::reexec::saved_state::{self, NODE_SECTION, SOCKETS_AND_PIPES_SECTION, SavedNode, SocketsAndPipes, stable};
 use sys::Errno;
 use sys::program::snapshot_memfd::SnapshotFile;
 use sys::program::{own_limits, reexec};
@@ -35,7 +36,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 impl Node {
     /// Saves a snapshot of the whole state, from which the next program continues. If this fails, it is tried again
     /// later. After a crash before that, the next program only reaps.
-    pub(crate) fn save_snapshot(&mut self) {
+    pub(super) fn save_snapshot(&mut self) {
         let snapshot_error =
             self.write_snapshot().err().map(|errno| SnapshotError { errno, retry_at: time() + RETRY_DELAY });
         reexec::set_snapshot_current(snapshot_error.is_none());
@@ -67,9 +68,9 @@ impl Node {
 
         let mut text = std::mem::take(&mut self.reexec.text);
         let last = self.reexec.last_snapshot.take();
-        let is_busy = self.machine.goal().is_some() || self.processes.starting().next().is_some();
+        let is_busy = self.machine.goal().is_some() || self.children.processes.starting().next().is_some();
         let growth = if is_busy { MAX_GROWTH_WHILE_BUSY } else { MAX_GROWTH };
-        let needs_whole = new_files || self.processes.unsaved().is_none();
+        let needs_whole = new_files || self.children.processes.unsaved().is_none();
         let has_space = |last: &LastSnapshot| last.added <= growth * last.whole + SNAPSHOT_SLACK_BYTES;
         let can_append = |last: &LastSnapshot| !needs_whole && last.order == order && has_space(last);
         let append_to = last.filter(can_append);
@@ -99,7 +100,7 @@ impl Node {
         }
 
         self.machine.snapshot_saved();
-        self.processes.mark_saved();
+        self.children.processes.mark_saved();
         self.notify_sockets.close_retired();
         self.logs.close_retired();
 
@@ -110,13 +111,13 @@ impl Node {
     }
 
     /// Writes a full snapshot, without the files of the table.
-    pub(crate) fn write_whole(&mut self, out: &mut String) {
+    pub(super) fn write_whole(&mut self, out: &mut String) {
         out.reserve(self.machine.table().units.len() * USUAL_UNIT_BYTES);
         self.machine.write(out);
         let table = self.machine.table();
         saved_state::write_section(NODE_SECTION, &mut self.saved_state(), table, out);
         self.write_sockets_and_pipes(out);
-        self.processes.keys().for_each(|pid| SavedProcess::write(*pid, self.saved_process(*pid), table, out));
+        self.children.processes.keys().for_each(|pid| SavedProcess::write(*pid, self.saved_process(*pid), table, out));
     }
 
     /// Writes the parts that have changed since the last snapshot.
@@ -129,7 +130,7 @@ impl Node {
         if last.sockets_and_pipes != sockets_and_pipes {
             self.write_sockets_and_pipes(out);
         }
-        for pid in self.processes.unsaved().unwrap_or_default() {
+        for pid in self.children.processes.unsaved().unwrap_or_default() {
             SavedProcess::write(*pid, self.saved_process(*pid), table, out);
         }
     }
@@ -140,14 +141,14 @@ impl Node {
     }
 
     /// The notify sockets and log pipes, in the form for a snapshot.
-    pub(crate) fn sockets_and_pipes(&self) -> SocketsAndPipes {
+    pub(super) fn sockets_and_pipes(&self) -> SocketsAndPipes {
         SocketsAndPipes { sockets: self.notify_sockets.saved_state(), pipes: self.logs.saved_state() }
     }
 
     /// The process `pid` of a unit, in the form for a snapshot; `None` if it is gone.
-    pub(crate) fn saved_process(&self, pid: i32) -> Option<SavedProcess> {
-        let process = self.processes.get(&pid)?;
-        if !self.processes.is_in_snapshot(pid) {
+    pub(super) fn saved_process(&self, pid: i32) -> Option<SavedProcess> {
+        let process = self.children.processes.get(&pid)?;
+        if !self.children.processes.is_in_snapshot(pid) {
             return None;
         }
 
@@ -158,32 +159,26 @@ impl Node {
             role: process.role,
             exec: process.exec.as_ref().map(AsRawFd::as_raw_fd),
             ready_fd: process.ready_fd.as_ref().map(ReadyFd::descriptor),
-            pidfd: self.reaping.pidfd_number(pid),
-            polled: self.reaping.polled.start_time(pid),
-            kills: unit_of_main.and_then(|unit| self.cgroups.oom_kills_at_start(&unit.name)),
+            pidfd: self.children.reaping.pidfd_number(pid),
+            polled: self.children.reaping.polled.start_time(pid),
+            kills: unit_of_main.and_then(|unit| self.children.cgroups.oom_kills_at_start(&unit.name)),
         })
     }
 
     /// The state of the node for a snapshot, without the state machine, processes, sockets and pipes.
-    pub(crate) fn saved_state(&self) -> SavedNode {
+    pub(super) fn saved_state(&self) -> SavedNode {
         let Node {
             machine,
             source: _,
             platform,
-            mode: _,
             context,
-            cgroups,
+            children: Children { cgroups, sweep, sweep_again, processes: _, reaping: _, stop_signalled },
             signals: _,
             notify_sockets: _,
             manager,
             logs,
             status_writer,
             runtime,
-            sweep,
-            sweep_again,
-            processes: _,
-            reaping: _,
-            stop_signalled,
             log_throttle,
             reexec:
                 Reexec {

@@ -7,25 +7,28 @@ use std::os::fd::{IntoRawFd, OwnedFd, RawFd};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 
-use super::saved_state::{self, SavedNode, SavedProcess, SocketsAndPipes, spawn_key_of};
-use super::{Invocation, PROGRAM, RESUME_OPTION, Reexec};
+use super::reexec_state::Reexec;
+use super::{LoopState, MANAGER_SOCKET_VARIABLE, Node};
+use crate::children::Children;
 use crate::children::cgroup::Cgroups;
-use crate::children::fd_limit;
 use crate::children::notify_sockets::NotifySockets;
 use crate::children::process_table::{Process, Processes};
 use crate::children::ready_fd::ReadyFd;
 use crate::children::reaping::{self, Pidfds, Reaping};
+use crate::children::saved_process::{PROCESS_SECTION, SavedProcess};
 use crate::children::spawn::SpawnContext;
-use crate::children::sweep::Sweep;
-use crate::clock::time;
+use crate::children::sweep::{ForeignChild, Sweep};
+use crate::common::clock::time;
+use crate::common::platform::Platform;
+use crate::common::{PROGRAM, fd_limit, logger};
 use crate::control::manager_notify::Manager;
 use crate::control::runtime_directory::RuntimeDirectory;
 use crate::control::status::StatusWriter;
-use crate::event_loop::{LoopState, MANAGER_SOCKET_VARIABLE, Node, mode};
-use crate::logs::log_pipes::LogPipes;
-use crate::logs::logger;
-use crate::startup::assembly::{apply_verbosity, assemble};
-use crate::startup::options::Options;
+use crate::logs::LogPipes;
+use crate::options::Options;
+use crate::reexec::saved_state::{self, SavedNode, SocketsAndPipes, spawn_key_of};
+use crate::reexec::{Invocation, RESUME_OPTION, log_recovery, rescue, too_many_faults_text};
+use crate::table::builtin_units::assemble;
 use crate::table::table_files::{self, TableFiles, identity};
 use sys::program::inherited;
 use sys::program::reexec::{self, FaultReport};
@@ -46,7 +49,7 @@ struct ParsedSnapshot {
 
 /// `--check-snapshot`: checks whether this program could continue from the snapshot in the descriptor `number`, and
 /// writes the answer to the same memfd. Returns the exit status.
-pub fn check(number: RawFd, options: Options) -> u8 {
+pub fn check_snapshot(number: RawFd, options: Options) -> u8 {
     let Ok(store) = SnapshotFile::adopt(number) else { return 1 };
     let result = read(&store, &options);
     store.answer(&answer(result.as_ref().map(|_| PROGRAM).map_err(String::as_str)));
@@ -59,12 +62,29 @@ pub fn check(number: RawFd, options: Options) -> u8 {
 /// Restores the node from the snapshot in the descriptor `number`.
 ///
 /// # Errors
+/// The exit status of the bare reaper.
+#[inline(never)]
+pub fn restore(
+    number: RawFd,
+    options: Options,
+    platform: Platform,
+    foreign: Vec<ForeignChild>,
+) -> Result<Box<Node>, u8> {
+    logger::reopen();
+    reexec::set_fault_output(logger::console());
+    let call = Invocation::new(options.passed_arguments, foreign.clone());
+    try_restore(number, options, call).map(Box::new).map_err(|why| rescue::give_up(&why, platform, foreign))
+}
+
+/// Like [`restore`], but does not become a bare reaper.
+///
+/// # Errors
 /// Why this program cannot continue. If the snapshot cannot be read, the descriptors that it names are still open.
-pub fn restore(number: RawFd, options: Options, call: Invocation) -> Result<Node, String> {
+fn try_restore(number: RawFd, options: Options, call: Invocation) -> Result<Node, String> {
     let store = SnapshotFile::adopt(number).map_err(|errno| format!("the snapshot: {}", errno.desc()))?;
     let (exec_time, fault) = store.take_exec_cause();
     if fault != 0 && too_many_faults(&store.faults()) {
-        return Err(super::too_many_faults_text(fault));
+        return Err(too_many_faults_text(fault));
     }
 
     store.arm();
@@ -99,7 +119,7 @@ pub fn restore(number: RawFd, options: Options, call: Invocation) -> Result<Node
     node.save_snapshot();
 
     if fault != 0 {
-        super::log_recovery(FaultReport { cause: fault, time: exec_time });
+        log_recovery(FaultReport { cause: fault, time: exec_time });
     } else if node.log_throttle.admit(time(), RESUME_THROTTLE_KEY) {
         let after = messages::format_duration(time().since(base::Time::from_nanos(exec_time)));
         log::info!("went on as version {} after {after}", env!("CARGO_PKG_VERSION"));
@@ -124,7 +144,7 @@ fn read(store: &SnapshotFile, options: &Options) -> Result<(ParsedSnapshot, u64)
     let first = |mistakes: Vec<String>| mistakes.into_iter().next().unwrap_or_default();
     let table =
         if source.texts.is_empty() { Table::default() } else { table_files::table(&source.texts).map_err(first)? };
-    apply_verbosity(options);
+    options.apply_verbosity();
     let table = assemble(table, saved_state.logd.as_deref(), &options.command);
     let former: Vec<Table> = source.former.iter().filter_map(|texts| table_files::table(texts).ok()).collect();
     let table = table.with_removed(&saved_state.behind, &former);
@@ -133,7 +153,7 @@ fn read(store: &SnapshotFile, options: &Options) -> Result<(ParsedSnapshot, u64)
         saved_state.sockets_and_pipes.visit(codec)
     })?;
     let take = &mut |name: &str, codec: &mut Codec<'_>| saved_state.processes.extend(SavedProcess::read(name, codec));
-    snapshot.sections(saved_state::PROCESS_SECTION, &table, take)?;
+    snapshot.sections(PROCESS_SECTION, &table, take)?;
 
     let machine = snapshot.machine(table)?;
     Ok((ParsedSnapshot { machine, saved_state, source }, stored.number))
@@ -224,7 +244,6 @@ fn take_over(
         logs.log_to_logd();
     }
 
-    let mode = mode(platform);
     let context = SpawnContext::new(signal_state, command, inherited, null, platform);
     let manager = Manager::new(context.variable(MANAGER_SOCKET_VARIABLE), announced);
     // The absolute path that the first program found: the working directory may have changed since.
@@ -233,24 +252,21 @@ fn take_over(
     report.asked = asked;
     report.answered = answered;
 
+    let cgroups = Cgroups::take_over(cgroups, kills);
+    let sweep = Sweep::new(swept, call.foreign.clone());
+    let children = Children { cgroups, sweep, sweep_again, processes, reaping, stop_signalled };
     let node = Node {
         machine,
         source: TableFiles { chosen, ..source },
         platform,
-        mode,
         context,
-        cgroups: Cgroups::take_over(cgroups, kills),
+        children,
         signals,
         notify_sockets,
         manager,
         logs,
         status_writer: report,
         runtime,
-        sweep: Sweep::new(swept, call.foreign.clone()),
-        sweep_again,
-        processes,
-        reaping,
-        stop_signalled,
         log_throttle,
         reexec: Reexec { call, logd, store: Some(store), ..Reexec::default() },
         state: LoopState { more: true, ..LoopState::default() },
@@ -308,16 +324,17 @@ impl Node {
         }
 
         let wants_kernel_reaping = self.machine.goal().is_none() && reaping::prefers_kernel();
-        let polled = std::mem::take(&mut self.reaping.polled);
-        self.reaping = Reaping::begin(wants_kernel_reaping, held, self.processes.keys().copied());
-        self.reaping.polled = polled;
+        let polled = std::mem::take(&mut self.children.reaping.polled);
+        self.children.reaping = Reaping::begin(wants_kernel_reaping, held, self.children.processes.keys().copied());
+        self.children.reaping.polled = polled;
         // Appended changes would not name the pidfds of these processes, so the next snapshot is written whole.
         self.reexec.last_snapshot = None;
 
-        let gone: Vec<i32> = self.processes.keys().copied().filter(|pid| !self.reaping.knows(*pid)).collect();
+        let gone: Vec<i32> =
+            self.children.processes.keys().copied().filter(|pid| !self.children.reaping.knows(*pid)).collect();
         for pid in gone {
             self.dispatch(Event::Exited { pid: Pid(pid), how: ExitReason::Lost });
-            self.processes.remove(pid);
+            self.children.processes.remove(pid);
         }
     }
 }
@@ -335,8 +352,8 @@ struct UnfinishedSpawn {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::options::Options;
     use crate::reexec::saved_state;
-    use crate::startup::options::Options;
     use base::Time;
     use sys::program::snapshot_memfd::SnapshotFile;
     use units::unit::{Action, Event, Table};

@@ -1,7 +1,7 @@
 //! Raises the limit of open files of PID 1 for many units. Processes of units get the limit that PID 1 was
 //! started with.
 
-use crate::startup::detect_container::Platform;
+use super::platform::Platform;
 use sys::program::own_limits;
 use sys::{Errno, descriptor};
 use units::unit::Unit;

@@ -4,11 +4,11 @@ use std::os::fd::AsRawFd;
 
 use nix::libc::{SIGIO, SIGPIPE, SIGXFSZ};
 
-use super::request;
+use super::Node;
 use crate::children::refused_signals;
-use crate::clock::time;
-use crate::event_loop::Node;
-use crate::reexec::fault_injection;
+use crate::common::clock::time;
+use crate::common::fault_injection;
+use crate::control::request;
 use base::signal::{self, Signal};
 use sys::process;
 use sys::signal::{FIRST_QUEUED, Received};
@@ -24,7 +24,7 @@ const MAX_SIGNALS_PER_TURN: usize = 256;
 
 impl Node {
     /// Reads and handles the pending signals. With `injects_faults`, certain signals crash PID 1 to test its recovery.
-    pub(crate) fn handle_signals(&mut self, injects_faults: bool) {
+    pub(super) fn handle_signals(&mut self, injects_faults: bool) {
         if !self.state.wait.ready(self.signals.as_raw_fd()) {
             return;
         }
@@ -57,7 +57,7 @@ impl Node {
     fn handle_signal(&mut self, received: Received) {
         // A closure, because most signals are not logged and need no name.
         let name = || signal::name(Signal(received.signal));
-        match meaning(received.signal, self.mode) {
+        match meaning(received.signal, self.platform.mode()) {
             SignalAction::Child => {}
             SignalAction::Shutdown(goal) => {
                 if self.log_throttle.admit(time(), received.signal) {
@@ -122,13 +122,13 @@ impl Node {
 
     /// Passes a signal to the command, and to the units that have it in their `forward`.
     fn forward(&mut self, number: i32) {
-        let main = self.processes.iter().find(|(_, process)| {
+        let main = self.children.processes.iter().find(|(_, process)| {
             process.role == Role::Main && self.machine.unit(process.unit).is_some_and(|unit| unit.main)
         });
         // The command comes first: the sender waits for its reaction.
         if let Some((pid, _)) = main {
             log::debug!("passing {} on to pid {pid}", signal::name(Signal(number)));
-            refused_signals::report(*pid, self.reaping.signal_group(*pid, number, false));
+            refused_signals::report(*pid, self.children.reaping.signal_group(*pid, number, false));
         }
         self.dispatch(Event::Forwarded(Signal(number)));
     }

@@ -14,11 +14,11 @@ pub type FaultTimes = [u64; RECORDED_FAULTS];
 /// The state that PID 1 passes to itself when it executes its program again after a fault.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Progress {
-    pub(super) pid: Option<i32>,
-    pub(super) pidfd: Option<RawFd>,
-    pub(super) status: Option<u8>,
-    pub(super) shutdown: Option<Shutdown>,
-    pub(super) faults: FaultTimes,
+    pub pid: Option<i32>,
+    pub pidfd: Option<RawFd>,
+    pub status: Option<u8>,
+    pub shutdown: Option<Shutdown>,
+    pub faults: FaultTimes,
 }
 
 impl Progress {

@@ -1,160 +1,88 @@
 //! The event loop of PID 1: waits in one place, passes events to the state machine, and performs its actions.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod create;
+mod exits;
+mod publish;
+mod readiness;
+mod reexec_state;
+mod reload;
+mod resume;
+mod save;
+mod signals;
+mod start;
+mod upgrade;
+
+use std::collections::BTreeSet;
 use std::os::fd::AsRawFd;
 use std::time::Duration;
 
-use crate::children::cgroup::Cgroups;
-use crate::children::fd_limit;
 use crate::children::notify_sockets::NotifySockets;
-use crate::children::process_table::{Process, Processes};
-use crate::children::reaping::{self, Reaping};
-use crate::children::refused_signals;
 use crate::children::spawn::SpawnContext;
-use crate::children::sweep::{self, Sweep};
 use crate::children::unit_members::{self, Orphans};
-use crate::clock::time;
+use crate::children::{Children, refused_signals};
+use crate::common::clock::time;
+use crate::common::log_throttle::LogThrottle;
+use crate::common::platform::Platform;
 use crate::control::manager_notify::Manager;
 use crate::control::runtime_directory::RuntimeDirectory;
 use crate::control::status::StatusWriter;
-use crate::logs::log_pipes::LogPipes;
-use crate::logs::log_throttle::LogThrottle;
-use crate::reexec::Reexec;
-use crate::reexec::saved_state::Announced;
-use crate::startup::detect_container::Platform;
+use crate::logs::LogPipes;
 use crate::table::table_files::TableFiles;
 use crate::table::table_reader::Reader;
-use base::{Signal, Time, text};
-use sys::{Errno, Signals, Wait, descriptor, memory};
-use units::control::{Mode, Reload, status};
-use units::unit::{
-    self, Action, Event, Goal, Level, Machine, Options, Pid, SignalScope, Table, Target, UnitId, Verdict,
-};
+use base::{Signal, Time};
+use reexec_state::Reexec;
+use sys::{Signals, Wait, descriptor, memory};
+use units::unit::{self, Action, Event, Level, Machine, Pid, SignalScope, Target, UnitId, Verdict};
+
+pub use create::{Parts, create};
+pub use resume::{check_snapshot, restore};
 
 /// PID 1: the state machine of the units, and the resources with which its actions are performed.
 pub struct Node {
-    pub(super) machine: Machine,
-    pub(super) source: TableFiles,
-    pub(super) platform: Platform,
-    pub(super) mode: Mode,
-    pub(super) context: SpawnContext,
-    pub(super) cgroups: Cgroups,
-    pub(super) signals: Signals,
-    pub(super) notify_sockets: NotifySockets,
+    machine: Machine,
+    source: TableFiles,
+    platform: Platform,
+    context: SpawnContext,
+    children: Children,
+    signals: Signals,
+    notify_sockets: NotifySockets,
     /// The manager that started this node.
-    pub(super) manager: Manager,
-    pub(super) logs: LogPipes,
-    pub(super) status_writer: StatusWriter,
-    pub(super) runtime: RuntimeDirectory,
-    pub(super) sweep: Sweep,
-    /// The signal of a sweep (a signal to all remaining children) that was put off. The sweep is done after the dead
-    /// children of this turn are reaped.
-    pub(super) sweep_again: Option<Signal>,
-    /// The units' processes that are not reaped yet.
-    pub(super) processes: Processes,
-    pub(super) reaping: Reaping,
-    /// Processes that PID 1 has not created and that got the stop signal of their unit: pid and start time.
-    pub(super) stop_signalled: BTreeSet<(i32, u64)>,
-    pub(super) log_throttle: LogThrottle,
-    pub(super) reexec: Reexec,
-    pub(super) state: LoopState,
+    manager: Manager,
+    logs: LogPipes,
+    status_writer: StatusWriter,
+    runtime: RuntimeDirectory,
+    log_throttle: LogThrottle,
+    reexec: Reexec,
+    state: LoopState,
 }
 
 /// State that is in no snapshot. Another program that continues this node starts without it.
 #[derive(Default)]
-pub struct LoopState {
-    pub(super) wait: Wait,
+struct LoopState {
+    wait: Wait,
     /// The child that reads the unit table during a reload.
-    pub(super) reader: Option<Reader>,
+    reader: Option<Reader>,
     /// Another reload was requested while the reader runs.
-    pub(super) read_again: bool,
+    read_again: bool,
     /// A child whose exit is being handled, and that is not reaped yet.
-    pub(super) dying: Option<i32>,
+    dying: Option<i32>,
     /// Main processes that have exited. The processes that they have left behind are searched for after the dead
     /// children of this turn are reaped.
-    pub(super) pending_searches: Vec<(UnitId, Pid, SignalScope)>,
+    pending_searches: Vec<(UnitId, Pid, SignalScope)>,
     /// Whether the memory that was needed only at startup was returned to the kernel.
-    pub(super) trimmed: bool,
+    trimmed: bool,
     /// This turn has hit one of its limits and may have left work undone, so the next wait returns at once.
-    pub(super) more: bool,
+    more: bool,
     /// When the last wait has ended.
-    pub(super) woke_at: Time,
+    woke_at: Time,
     /// The number of processes created in this turn, and of earlier ones that still share our descriptors.
-    pub(super) spawns: usize,
+    spawns: usize,
     /// The logged warnings about limits that were not granted. Each is logged once.
-    pub(super) limit_warnings: BTreeSet<String>,
-    pub(super) verdict: Option<Verdict>,
+    limit_warnings: BTreeSet<String>,
+    verdict: Option<Verdict>,
 }
 
 impl Node {
-    /// Creates the node, without starting a process. `skips`: by unit, why its `when` does not hold.
-    ///
-    /// # Errors
-    /// The descriptor for signals cannot be created. Without it PID 1 receives none.
-    pub fn new(
-        (table, mut skips): (Table, BTreeMap<String, String>),
-        source: TableFiles,
-        context: SpawnContext,
-        platform: Platform,
-        cgroups: Cgroups,
-        reexec: Reexec,
-    ) -> Result<Node, Errno> {
-        let signals = Signals::open()?;
-        let now = time();
-        let mode = mode(platform);
-        // The budget is the time that a shutdown may take. By default, Docker sends SIGKILL after 10 s.
-        let (budget, goal) = match platform {
-            Platform::Container => (Duration::from_secs(9), Goal::Exit),
-            Platform::Appliance => (Duration::from_secs(60), Goal::PowerOff),
-        };
-
-        let runtime = RuntimeDirectory::begin(now);
-        fd_limit::raise(table.units.len(), platform);
-        let notify_sockets = NotifySockets::open(&table, runtime.notify().as_deref());
-        let logs = if table.units.iter().any(|unit| unit.last) {
-            LogPipes::open(&table).unwrap_or_else(|errno| {
-                log::warn!("unable to make the log pipes: {}; units write to our output", errno.desc());
-                LogPipes::default()
-            })
-        } else {
-            LogPipes::default()
-        };
-
-        let file = source.chosen.as_ref().map(|file| file.display().to_string());
-        let first_generation = Reload { generation: 1, file, ..Reload::default() };
-        let node_status = status::Node { started: now, table: first_generation, ..status::Node::default() };
-        let status_writer = StatusWriter::new(runtime.directory(), node_status);
-
-        let skips = table.units.iter().map(|unit| skips.remove(&unit.name)).collect();
-        let options = Options { seed: seed(), budget, goal };
-        let manager = Manager::new(context.variable(MANAGER_SOCKET_VARIABLE), Announced::default());
-        let reaping = Reaping::begin(reaping::prefers_kernel(), Vec::new(), std::iter::empty());
-        let machine = Machine::new(table, skips, options, now);
-
-        Ok(Node {
-            machine,
-            source,
-            platform,
-            mode,
-            context,
-            cgroups,
-            signals,
-            notify_sockets,
-            manager,
-            logs,
-            status_writer,
-            runtime,
-            sweep: Sweep::new(BTreeSet::new(), reexec.call.foreign.clone()),
-            sweep_again: None,
-            processes: Processes::default(),
-            reaping,
-            stop_signalled: BTreeSet::new(),
-            log_throttle: LogThrottle::default(),
-            reexec,
-            state: LoopState::default(),
-        })
-    }
-
     /// Runs the node until it has shut down. With `injects_faults`, certain signals crash PID 1 to test its recovery.
     pub fn run(&mut self, injects_faults: bool) -> Verdict {
         loop {
@@ -165,7 +93,7 @@ impl Node {
             }
             self.repair_runtime_directory();
             self.status_writer.node.locks = self.runtime.lock().is_some();
-            self.status_writer.refresh(time(), &self.machine, &self.cgroups, self.state.more);
+            self.status_writer.refresh(time(), &self.machine, &self.children.cgroups, self.state.more);
             self.advance_reexec();
             self.sleep();
             self.handle_signals(injects_faults);
@@ -181,8 +109,8 @@ impl Node {
         self.state.wait.clear();
         self.state.wait.add(self.signals.as_raw_fd());
 
-        let sharing_children = self.processes.drop_started();
-        for (_, process) in self.processes.starting() {
+        let sharing_children = self.children.processes.drop_started();
+        for (_, process) in self.children.processes.starting() {
             if let Some(exec) = &process.exec {
                 self.state.wait.add(exec.as_raw_fd());
             }
@@ -190,7 +118,8 @@ impl Node {
                 self.state.wait.add(ready_fd.descriptor());
             }
         }
-        for fd in self.notify_sockets.descriptors().chain(self.reexec.descriptor()).chain(self.reaping.descriptor()) {
+        let exits = self.children.reaping.descriptor();
+        for fd in self.notify_sockets.descriptors().chain(self.reexec.descriptor()).chain(exits) {
             self.state.wait.add(fd);
         }
 
@@ -200,7 +129,7 @@ impl Node {
             self.reexec.deadline(),
             self.runtime.deadline(),
             self.manager.deadline(),
-            self.reaping.deadline(),
+            self.children.reaping.deadline(),
             retry_stuck_sockets_at,
         ];
 
@@ -270,14 +199,14 @@ impl Node {
 
     /// Passes `event` to the state machine, and performs all actions that follow. Each step is saved before the next:
     /// after a crash no event is handled twice, and no action is performed twice.
-    pub(super) fn dispatch(&mut self, event: Event) {
+    fn dispatch(&mut self, event: Event) {
         if self.dispatch_unsaved(event) {
             self.save_snapshot();
         }
     }
 
     /// Like [`Node::dispatch`], but returns whether the last step is still to be saved.
-    pub(super) fn dispatch_unsaved(&mut self, event: Event) -> bool {
+    fn dispatch_unsaved(&mut self, event: Event) -> bool {
         // No snapshot is needed right after these events, because they change nothing, or are reported again after a
         // crash: an exit as long as the child is not reaped, an exec as long as its pipe is open, the leftovers of a
         // group at the next search.
@@ -293,7 +222,7 @@ impl Node {
         let saves_after_signals = !matches!(event, Event::Forwarded(_) | Event::Execed { .. });
 
         let exited_pid = match &event {
-            Event::Exited { pid, .. } if self.processes.contains_key(&pid.0) => Some(pid.0),
+            Event::Exited { pid, .. } if self.children.processes.contains_key(&pid.0) => Some(pid.0),
             _ => None,
         };
         let is_unit_exit = exited_pid.is_some();
@@ -303,7 +232,7 @@ impl Node {
 
         self.machine.handle(time(), event);
         if let Some(pid) = exited_pid {
-            self.processes.mark_handled(pid);
+            self.children.processes.mark_handled(pid);
         }
         if !is_repeatable {
             self.save_snapshot();
@@ -327,7 +256,7 @@ impl Node {
     }
 
     /// Performs one action of the state machine, and reports its result to the state machine.
-    pub(super) fn perform(&mut self, action: Action) {
+    fn perform(&mut self, action: Action) {
         match action {
             Action::Spawn { unit, role } => {
                 self.save_snapshot();
@@ -340,25 +269,26 @@ impl Node {
                 self.state.pending_searches.push((unit, group, scope))
             }
             Action::FindLeftovers { unit, group, scope } => {
-                let search_result = self.search_leftovers(unit, group, scope, &mut Orphans::default());
+                let search_result =
+                    self.children.search_leftovers(&self.machine, unit, group, scope, &mut Orphans::default());
                 let new_main = unit_members::new_main(&search_result);
                 self.machine.handle(time(), search_result);
                 if let Some((unit, pid)) = new_main {
-                    self.confirm_main_process(unit, pid);
+                    self.children.confirm_main_process(&self.machine, unit, pid);
                 }
             }
-            Action::KillLeftovers { unit, group } => self.kill_leftover_group(unit, group),
+            Action::KillLeftovers { unit, group } => self.children.kill_leftover_group(&self.machine, unit, group),
             Action::Sweep { signal } => {
-                let left = if self.state.dying.is_some() && self.sweep.last_count() > 0 {
+                let left = if self.state.dying.is_some() && self.children.sweep.last_count() > 0 {
                     // Listing all children for each of thousands of dead ones would take minutes.
-                    self.sweep_again = Some(signal);
-                    self.sweep.last_count()
+                    self.children.sweep_again = Some(signal);
+                    self.children.sweep.last_count()
                 } else {
-                    self.sweep(signal)
+                    self.children.sweep(&self.machine, signal, self.state.dying)
                 };
                 self.machine.handle(time(), Event::Swept { left });
             }
-            Action::KillCgroup { unit } => self.kill_all(unit),
+            Action::KillCgroup { unit } => self.children.kill_all(&self.machine, unit),
             Action::Forget { unit } => self.forget(unit),
             Action::CloseLogs => self.logs.close(),
             Action::Log(Level::Error, text) => log::error!("{text}"),
@@ -370,49 +300,25 @@ impl Node {
 
     fn signal(&mut self, target: Target, signal: Signal) {
         match target {
-            Target::Process(Pid(pid)) => refused_signals::report(pid, self.reaping.signal(pid, signal.0)),
+            Target::Process(Pid(pid)) => refused_signals::report(pid, self.children.reaping.signal(pid, signal.0)),
             Target::Group(Pid(pid)) => {
                 if self.machine.leaves_group_to_sweep(Pid(pid), signal) {
-                    self.sweep.record_stop(pid, signal.0);
+                    self.children.sweep.record_stop(pid, signal.0);
                 }
-                refused_signals::report(pid, self.reaping.signal_group(pid, signal.0, self.state.dying == Some(pid)));
+                let has_exited = self.state.dying == Some(pid);
+                refused_signals::report(pid, self.children.reaping.signal_group(pid, signal.0, has_exited));
             }
-            Target::Joined { pid, group } => self.signal_joined(pid, group, signal.0),
+            Target::Joined { pid, group } => self.children.signal_joined(&self.machine, pid, group, signal.0),
         }
 
         if refused_signals::has_occurred() {
             self.machine.note_refused_signal();
         }
     }
-
-    /// Signals all remaining children. Returns how many are left.
-    pub(super) fn sweep(&mut self, signal: Signal) -> usize {
-        // From now on PID 1 reaps all children itself, because it has to know the exit of each.
-        self.reaping.disable_kernel_reaping();
-
-        let machine = &self.machine;
-        let processes = &self.processes;
-        let dying = self.state.dying;
-        let is_logd = |process: &Process| machine.unit(process.unit).is_some_and(|unit| unit.last);
-        let left = self.sweep.signal(signal.0, |pid| dying == Some(pid) || processes.get(&pid).is_some_and(is_logd));
-
-        match left {
-            Some(left) => left,
-            // The children cannot be listed, so `logd`, which is still running, cannot be distinguished from the
-            // others. The node shuts down without a grace period.
-            None if processes.values().any(is_logd) => 0,
-            None if dying.is_some() => {
-                // The dead child would be counted, so the check is repeated after it is reaped.
-                self.sweep_again = Some(signal);
-                1
-            }
-            None => usize::from(sweep::any_process_left()),
-        }
-    }
 }
 
 /// The variable with the socket of the manager that started PID 1. Units have their own sockets.
-pub(super) const MANAGER_SOCKET_VARIABLE: &str = "NOTIFY_SOCKET";
+const MANAGER_SOCKET_VARIABLE: &str = "NOTIFY_SOCKET";
 /// The pause before the next attempt after a shortage, for example of memory for a wait.
 const SHORTAGE_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// If nothing happens for this long after startup, the memory that was needed only at startup is returned to the
@@ -428,17 +334,4 @@ const MAX_UNSUSPENDED_TURN: Duration = Duration::from_millis(100);
 fn max_spawns_per_turn() -> usize {
     // With many units, a new process copies and closes three descriptors for each other one that is starting.
     if descriptor::are_separated() { 8 } else { 32 }
-}
-
-/// The mode of PID 1, which decides the meaning of signals.
-pub(super) fn mode(platform: Platform) -> Mode {
-    match platform {
-        Platform::Container => Mode::Container,
-        Platform::Appliance => Mode::Appliance,
-    }
-}
-
-/// The seed for the jitter of backoffs, which differs between nodes.
-fn seed() -> u64 {
-    text::hash(nix::unistd::gethostname().unwrap_or_default().into_encoded_bytes())
 }

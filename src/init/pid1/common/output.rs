@@ -2,7 +2,7 @@
 
 use std::os::fd::RawFd;
 
-use crate::exit;
+use super::exit;
 use sys::descriptor;
 
 /// The output of `-l`.
