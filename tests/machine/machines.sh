@@ -68,12 +68,12 @@ build() {
     APPLIANCE_IMAGE=$run/$1 SOURCE_DATE_EPOCH=$((1798761600 + $2 * 86400)) APPLIANCE_WORDS=norandmaps${3:+ $3} \
         "$repo/images/appliance/disk/build" "${@:4}"
 }
-# `first [ARGUMENT...]` creates the signing key, and builds the image from which the disks are copied. It also writes
+# `first [ARGUMENT...]` builds the image from which the disks are copied, and a signing key if there is none. It also writes
 # $run/k3s, a fake for --k3s that exits at once.
 # shellcheck disable=SC2120
 first() {
     k3s_script 'start() { :; }' >"$run/k3s"
-    openssl genpkey -algorithm ed25519 -out "$APPLIANCE_KEY" || return
+    [ -e "$APPLIANCE_KEY" ] || openssl genpkey -algorithm ed25519 -out "$APPLIANCE_KEY" || return
     build image 0 '' "$@"
 }
 # `build_released RELEASE [ARGUMENT...]` is `first` with the scripts and the programs of RELEASE.

@@ -1,8 +1,9 @@
 #!/usr/bin/env bash
 # Two machines of a release have a cluster.yaml and a barred version, and take this version from their channel. The older
 # keeper waits for the soak of the first machine. One machine then rolls back. No login, setting or bar may be lost.
+# While their versions differ, each machine shares a cluster.yaml with the other.
 #
-#   tests/machine/released-channel.sh RELEASE      0.2.0 or later; LAB_BIN and RELEASED_BIN are as for released.sh
+#   tests/machine/released-channel.sh RELEASE      the last one; LAB_BIN and RELEASED_BIN are as for released.sh
 #
 # Prints `ok NAME`, `not ok NAME: why` or `skipped NAME: why` for each check, and the totals as the last line.
 set -uo pipefail
@@ -11,7 +12,7 @@ set -uo pipefail
 . "$(dirname "${BASH_SOURCE[0]}")/machines.sh"
 # shellcheck source=tests/machine/time.sh
 . "$repo/tests/machine/time.sh"
-release=${1:?name a release, such as 0.4.0}
+release=${1:?name a release, such as 0.4.1}
 old=$(version_of 0 "$release") new=$(version_of 1) barred=$(version_of 2)
 export APPLIANCE_FIRMWARE=${APPLIANCE_FIRMWARE:-bios}
 
@@ -53,8 +54,7 @@ END
     if [[ $said == *'on trial'* ]]; then
         awaits_by_new_key "$2" confirmed, node-agent config confirm || return
     fi
-    # Up to 0.4.0, the log says "in force".
-    awaits_by_new_key "$other_machine" cluster.yaml "initctl logs node-agent | grep -E 'cluster.yaml $3-.* is (applied|in force)'"
+    awaits_by_new_key "$other_machine" cluster.yaml "initctl logs node-agent | grep 'cluster.yaml $3-.* is applied'"
 }
 
 # `probe K PORT` prints what the router sees of that port, on which nothing listens. The firewall drops without an answer.
@@ -68,12 +68,10 @@ probe() {
     esac
 }
 has_its_firewall() { has "$(probe "$1" 8443 && probe "$1" 8444)" '8443 is open' '8444 is closed'; }
-# Prints what a machine must keep. One warning is filtered out: if cluster.yaml has the key `soak`, 0.2.0 wrongly warns
-# of an edit at each login.
+# Prints what a machine must keep.
 kept_state() {
     by_new_key "$1" "sha256sum /var/lib/cluster-os/identity.json &&
-        node-agent status | grep -o '^upgrade *http://10.99.0.254/' && grep -o $barred $ledger" |
-        grep -v 'a reboot forgets the edit of /etc/cluster-os/node.yaml'
+        node-agent status | grep -o '^upgrade *http://10.99.0.254/' && grep -o $barred $ledger"
 }
 
 builds() {
@@ -116,7 +114,6 @@ is_held() {
 }
 # This waits for the end of node1's short soak, which could fail when the next step reboots its only peer.
 second_machine() {
-    share_cluster_yaml b 2 3 'soak: 1m' || return
     machine_runs 1 "$new" || return
     awaits_by_new_key 1 'no soak' "node-agent status | grep 'this image soaks' || echo no soak"
 }
@@ -132,11 +129,10 @@ nothing_is_lost() {
 # `is_refused BUILD` checks that neither machine wants that release. The variable named BUILD has its version.
 is_refused() {
     local read_channel='node-agent upgrade --channel && node-agent status'
-    local refusal="${!1} is barred, because a machine has left it"
-    [[ $release != 0.[23].0 ]] || refusal='nothing to install'
+    local refusal="${!1} is blocked, because a machine has left it"
 
     publish_release "$1" || return
-    awaits_by_new_key 1 "${!1} is blocked, because a machine has left it" "$read_channel" || return
+    awaits_by_new_key 1 "$refusal" "$read_channel" || return
     awaits_by_new_key 2 "$refusal" "$read_channel" || return
     machine_runs 1 "$new" || return
     machine_runs 2 "$old"
@@ -148,9 +144,11 @@ step cluster cluster
 step a-version-is-barred bars
 step the-first-machine-upgrades first_machine
 step the-older-keeper-awaits-the-soak is_held
+step the-newer-machine-shares-cluster-yaml share_cluster_yaml b 2 3 'soak: 1m'
 step the-second-machine-upgrades second_machine
 step nothing-is-lost-by-the-upgrade nothing_is_lost
 step one-machine-rolls-back rolls_back
+step the-older-machine-shares-cluster-yaml share_cluster_yaml b 2 4 'soak: 2m'
 step nothing-is-lost-by-the-rollback nothing_is_lost
 step the-rolled-back-version-is-barred is_refused new
 step the-earlier-bar-holds is_refused barred

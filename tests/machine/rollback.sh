@@ -2,9 +2,9 @@
 # Upgrades a machine, and gives it kernel arguments that work, and others that panic. `node-agent rollback` then returns
 # it to its first image. Its identity, /root and a key from ssh-copy-id must stay.
 #
-#   tests/machine/rollback.sh RELEASE     the first image is that of RELEASE
+#   tests/machine/rollback.sh RELEASE     the first image is that of RELEASE, the last one
 #
-# LAB_BIN and RELEASED_BIN are as for released.sh. A disk of 0.1.0b needs the default firmware.
+# LAB_BIN and RELEASED_BIN are as for released.sh.
 # Prints `ok NAME`, `not ok NAME: why` or `skipped NAME: why` for each check, and the totals as the last line.
 set -uo pipefail
 
@@ -12,7 +12,7 @@ set -uo pipefail
 . "$(dirname "${BASH_SOURCE[0]}")/machines.sh"
 # shellcheck source=tests/machine/shell.sh
 . "$repo/tests/machine/shell.sh"
-release=${1:?name a release, such as 0.4.0} working='console=ttyS0,115200 nomodeset'
+release=${1:?name a release, such as 0.4.1} working='console=ttyS0,115200 nomodeset'
 old=$(version_of 0 "$release") new=$(version_of 1)
 
 # `same_node_runs VERSION` checks that the same node runs this image, and has marked it good.
@@ -76,23 +76,6 @@ menu() {
     APPLIANCE_CONFIG=$login appliance 1 || return
     same_node_runs "$new"
 }
-# An image of 0.1.0 does not know the key kernel_arguments, which node.yaml has at this point.
-refuses_later_key() { has "$(inside node-agent rollback)" "$old refuses node.yaml" kernel_arguments; }
-# `in_units COMMAND` changes units.d of the partition config.
-in_units() {
-    inside sh -c "mount -t vfat /dev/config /media &&
-        (cd /media/units.d && $1) &&
-        umount /media &&
-        initctl reload"
-}
-
-# No image of 0.1.0 has the unit ssd-trim.
-refuses_unit() {
-    set_kernel_arguments || return
-    in_units "printf '[unit.ssd-trim]\\ndescription = \"mine\"\\n' >trim.toml" || return
-    has "$(inside node-agent rollback)" "$old would leave out all your units" trim.toml || return
-    in_units 'rm trim.toml'
-}
 
 rolls_back() {
     set_kernel_arguments || return
@@ -104,14 +87,10 @@ rolls_back() {
 step first-disk build_released "$release"
 step next-image build new 1
 step upgrade upgrades
-[ "$release" = 0.1.0b ] || step boot-menu menu
+step boot-menu menu
 step ssh-copy-id copies_key
 step arguments-are-kept tries "$working"
 step arguments-are-rolled-back panics
 step the-home-is-kept home_is_kept
-if [[ $old == 0.1.0-* ]]; then
-    step a-later-key-prevents-the-rollback refuses_later_key
-    step a-later-unit-prevents-the-rollback refuses_unit
-fi
 step rollback rolls_back
 summary

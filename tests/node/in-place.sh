@@ -7,7 +7,7 @@ set -uo pipefail
 umask 022
 
 repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
-old=${RELEASES:?it must name the directory of the releases}/${1:?name a release, such as 0.4.0}
+old=${RELEASES:?it must name the directory of the releases}/${1:?name a release, such as 0.4.1}
 new=${LAB_BIN:?it must name the directory of the programs}
 
 # shellcheck source=tests/kit/network.sh
