@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Runs the lints on all code, the tests too.
 #
-#   tests/lint.sh [format|shellcheck|dependencies|clippy]...     the default is all of them
+#   tests/lint.sh [format|shellcheck|dependencies|python|clippy]...     the default is all of them
 #   tests/lint.sh advisories      asks RustSec's database, so its result changes without a commit
 set -uo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.." || exit
@@ -35,12 +35,22 @@ have_no_idle_negation() {
     [ -z "$found" ] || because "$found"
 }
 
-# `deny CHECK...` runs cargo-deny, which .cargo/deny.toml configures. Debian has no package of it.
-deny() {
-    local prefix=$target/cargo-deny-0.19.0
-    [ -x "$prefix/bin/cargo-deny" ] || micromamba create --yes --quiet --always-copy --root-prefix "$checks/mamba" \
-        --prefix "$prefix" --no-deps --override-channels --channel conda-forge cargo-deny=0.19.0 || return
-    "$prefix/bin/cargo-deny" --locked check "$@"
+# `from_conda PROGRAM VERSION ARGUMENT...` runs a program of which Debian has no package.
+from_conda() {
+    local prefix=$target/$1-$2
+    [ -x "$prefix/bin/$1" ] || micromamba create --yes --quiet --always-copy --root-prefix "$checks/mamba" \
+        --prefix "$prefix" --no-deps --override-channels --channel conda-forge "$1=$2" || return
+    "$prefix/bin/$1" "${@:3}"
+}
+
+# `deny CHECK...` runs cargo-deny, which .cargo/deny.toml configures.
+deny() { from_conda cargo-deny 0.19.0 --locked check "$@"; }
+
+# The excluded files are older than this lint.
+python_scripts() {
+    from_conda ruff 0.16.9 check --isolated --no-cache \
+        --exclude tests/backup/damaged_histories.py,tests/backup/histories.py \
+        --exclude tests/init/supervisor/compare.py,tests/init/supervisor/lifetimes.py .github images src tests
 }
 
 fuzzer_is_locked() {
@@ -55,7 +65,7 @@ clippy_of_fuzzer() {
 }
 
 if [ $# = 0 ]; then
-    set -- format shellcheck dependencies clippy
+    set -- format shellcheck dependencies python clippy
 fi
 for lint; do
     case $lint in
@@ -68,6 +78,7 @@ for lint; do
         check licences-and-versions deny bans licenses sources
         check lock-of-the-fuzzer fuzzer_is_locked
         ;;
+    python) check ruff python_scripts ;;
     advisories) check advisories deny advisories ;;
     clippy)
         require_component clippy clippy

@@ -6,7 +6,8 @@
 #   tests/run.sh static      the checks that need no build. .ci/run begins with them
 #   tests/run.sh ci          the tier ci: all else that .ci/run adds to the tier quick
 #   tests/run.sh release     what guards data, logins and the way back. Its halves are release-upgrades and release-data
-#   tests/run.sh weekly      the other platforms, packages and guides, and new seeds
+#   tests/run.sh weekly      the other platforms, packages and guides, and new seeds, with this week's long jobs
+#   tests/run.sh week-N      only the long jobs of that week of the rotation
 #   tests/run.sh all         all of these tiers. Like release, its halves and weekly, it continues after an interruption
 #   tests/run.sh JOB...      only these jobs, after the builds that they need
 #   tests/run.sh --list ...  names these jobs, and what this host lacks for them besides packages
@@ -21,7 +22,7 @@
 set -uo pipefail
 
 self=$(readlink -f "${BASH_SOURCE[0]}")
-case ${1:-} in -h | --help) exec sed -n '2,20s/^# \{0,1\}//p' "$self" ;; esac
+case ${1:-} in -h | --help) exec sed -n '2,21s/^# \{0,1\}//p' "$self" ;; esac
 # Makes relative paths absolute, before the directory changes.
 for name in CARGO_TARGET_DIR JOB_TABLE K3S LAB_BIN; do
     [[ ${!name:-/} == /* ]] || export "$name=$PWD/${!name}"

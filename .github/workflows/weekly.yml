@@ -28,7 +28,7 @@ jobs:
         if: failure()
         with: { name: "logs-${{ matrix.half }}", path: target/test-logs }
 
-  # GitHub ends a job after six hours, so the jobs of this tier are dealt out, the longest first.
+  # GitHub ends a job after six hours, so the jobs are dealt out, the longest first. The date selects the long ones.
   weekly:
     runs-on: ubuntu-24.04
     container:
@@ -38,7 +38,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [0, 1, 2, 3, 4, 5, 6, 7]
+        part: [0, 1, 2, 3]
     steps:
       - uses: actions/checkout@v5
         with: { fetch-depth: 0, persist-credentials: false }

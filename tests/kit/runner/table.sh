@@ -13,7 +13,7 @@ is_among() { [[ " ${*:2} " == *" $1 "* ]]; }
 # `read_table FILE` reads the rows, and ends the run at a mistake.
 read_table() {
     local line number=0 job='' heading='' needs need
-    local row='^([a-z0-9.-]+) +(static|quick|ci|release-upgrades|release-data|weekly|bench|-) +([1-9][0-9]*) +([1-9][0-9]*|build|idle|alone) +([^ ]+) +([^ ].*)$'
+    local row='^([a-z0-9.-]+) +(static|quick|ci|release-upgrades|release-data|weekly|week-[1-9]|bench|-) +([1-9][0-9]*) +([1-9][0-9]*|build|idle|alone) +([^ ]+) +([^ ].*)$'
     while read -r line || [ -n "$line" ]; do
         number=$((number + 1)) line=${line%$'\r'} line=${line//$'\t'/ }
         [[ $line == [^#]* ]] || continue
@@ -52,11 +52,23 @@ read_table() {
 # `is_subject WORD` succeeds if a heading of the table has the word.
 is_subject() { is_among "$1" "${subjects[@]}"; }
 
+# Prints the tiers of the rotation, in order.
+weeks() { printf '%s\n' "${tier[@]}" | grep -x 'week-[1-9]' | sort -u; }
+
+# Prints the tier of the rotation whose turn it is. A week begins on Monday, in UTC.
+this_week() {
+    local all
+    mapfile -t all < <(weeks)
+    # The epoch was a Thursday.
+    [ "${#all[@]}" = 0 ] || echo "${all[($(date +%s) / 86400 + 3) / 7 % ${#all[@]}]}"
+}
+
 # `jobs_of WORD` prints the jobs of a tier, CI's jobs of a subject, or the job of that name. It fails if there is none.
 jobs_of() {
     local job tiers=$1
     case $1 in
-    all) tiers="$ci_tiers release-upgrades release-data weekly" ;;
+    all) tiers="$ci_tiers release-upgrades release-data weekly $(weeks | paste -s -d ' ')" ;;
+    weekly) tiers="weekly $(this_week)" ;;
     release) tiers='release-upgrades release-data' ;;
     # An earlier name of that tier.
     slow) tiers=ci ;;

@@ -72,6 +72,24 @@ tiers() {
         ends 0 '5 passed' all
 }
 
+# `runs_at TIME JOBS` checks which jobs `weekly` has at that time.
+runs_at() {
+    printf '#!/bin/sh\nexec %s -d "%s" "$@"\n' "$(command -v date)" "$1" | install -D /dev/stdin "$checks/bin/date" || return
+    PATH=$checks/bin:$PATH "$repo/tests/run.sh" --list weekly | cut -d ' ' -f 1 >"$events" || return
+    happened "$2"
+}
+
+rotation() {
+    table 'short weekly 1 1 - one true' 'a week-1 1 1 - one true' 'b week-2 1 1 - one true' 'c week-3 1 1 - one true'
+
+    runs_at '2026-12-27 23:59 UTC' 'short a'
+    runs_at '2026-12-28 00:00 UTC' 'short b'
+    runs_at '2027-01-06 02:17 UTC' 'short c'
+    runs_at '2027-01-13 02:17 UTC' 'short a'
+    ends 0 '1 passed' week-2
+    ends 0 '4 passed' all
+}
+
 subjects() {
     local note="echo \${SUBJECTS:-all} >>$events; one true"
     table "a-build - 1 build - echo a-build >>$events" "b-build - 1 build - echo b-build >>$events" \
@@ -349,6 +367,7 @@ check no-process-outlives-its-job leftovers
 check a-job-that-hangs-fails hang
 check a-job-that-cannot-run-is-named impossible
 check each-half-of-release-runs-alone tiers
+check the-long-jobs-of-weekly-take-turns rotation
 check a-subject-has-only-its-jobs-of-ci-and-their-builds subjects
 check a-job-must-see-its-kinds-of-finding findings
 check the-seeds-are-fixed seeds

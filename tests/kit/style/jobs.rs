@@ -15,6 +15,7 @@ struct Job<'a> {
     subject: &'a str,
     name: &'a str,
     tier: &'a str,
+    seconds: u32,
     needs: Vec<&'a str>,
     /// The words of the command.
     command: Vec<&'a str>,
@@ -89,11 +90,19 @@ fn jobs(table: &str) -> Vec<Job<'_>> {
         let words: Vec<_> = line.split_whitespace().collect();
         if let Some(heading) = line.strip_prefix('[') {
             subject = heading.trim_end_matches(']');
-        } else if let [name, tier, _seconds, _load, needs, command @ ..] = &words[..]
+        } else if let [name, tier, seconds, _load, needs, command @ ..] = &words[..]
             && *name != "finds"
             && !name.starts_with('#')
         {
-            jobs.push(Job { subject, name, tier, needs: needs.split(',').collect(), command: command.to_vec() });
+            let seconds = seconds.parse().expect("the seconds of a job");
+            jobs.push(Job {
+                subject,
+                name,
+                tier,
+                seconds,
+                needs: needs.split(',').collect(),
+                command: command.to_vec(),
+            });
         }
     }
     jobs
@@ -319,6 +328,62 @@ fn nothing_is_published_before_each_half_of_release_has_passed() {
     assert!(workflow.contains(&format!("half: [{}]", Vec::from_iter(halves).join(", "))), "{workflow}");
     assert!(workflow.contains("run: NEED=all tests/run.sh ${{ matrix.half }}\n"), "{workflow}");
     assert!(workflow.contains("  publish:\n    needs: [ci, release, k3s]\n"), "{workflow}");
+}
+
+/// The tiers of the rotation. `weekly` runs one of them each week.
+fn weeks<'a>(jobs: &[Job<'a>]) -> BTreeSet<&'a str> {
+    jobs.iter().map(|job| job.tier).filter(|tier| tier.starts_with("week-")).collect()
+}
+
+/// The seconds of `weekly` in that week, if its jobs and their builds run one after the other.
+fn seconds_of_week(jobs: &[Job], week: &str) -> u32 {
+    let mut needs = BTreeSet::new();
+    let mut seconds = 0;
+    // A build stands above the rows that need it.
+    for job in jobs.iter().rev() {
+        if ["weekly", week].contains(&job.tier) || (job.tier == "-" && needs.contains(job.name)) {
+            needs.extend(job.needs.iter().copied());
+            seconds += job.seconds;
+        }
+    }
+    seconds
+}
+
+#[test]
+fn weekly_takes_at_most_eight_hours_in_every_week() {
+    let table = table();
+    let jobs = jobs(&table);
+    let weeks = weeks(&jobs);
+    assert!(!weeks.is_empty());
+
+    for week in weeks {
+        let seconds = seconds_of_week(&jobs, week);
+        assert!(seconds <= 8 * 3600, "with {week}, weekly takes {seconds} s; move a long job to another or a new week");
+    }
+}
+
+#[test]
+fn every_job_runs_in_some_week() {
+    let workflow = files(".github/workflows/weekly.yml").remove(0).text;
+    assert!(workflow.contains("uses: ./.github/workflows/ci.yml\n"), "{workflow}");
+    assert!(workflow.contains("tests/run.sh --list weekly |"), "{workflow}");
+
+    let table = table();
+    let jobs = jobs(&table);
+    let mut scheduled = weeks(&jobs);
+    scheduled.extend(["static", "quick", "ci", "release-upgrades", "release-data", "weekly"]);
+    for Job { name, tier, .. } in jobs.iter().filter(|job| !["-", "bench"].contains(&job.tier)) {
+        assert!(scheduled.contains(tier), "no week runs {name}, of the tier {tier}");
+    }
+}
+
+#[test]
+fn a_planted_week_counts_each_of_its_builds_once() {
+    let jobs = jobs(
+        "a - 1 build - x\nb - 2 build a x\nc - 4 build - x\nlab ci 8 1 c x\nd weekly 16 1 a,lab x\n\
+         e week-1 32 1 b x\nf week-2 64 1 - x\n",
+    );
+    assert_eq!(["week-1", "week-2"].map(|week| seconds_of_week(&jobs, week)), [1 + 2 + 16 + 32, 1 + 16 + 64]);
 }
 
 #[test]
