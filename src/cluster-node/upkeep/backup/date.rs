@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use tz::UtcDateTime;
+
 use base::UnixTime;
 use base::text::number;
-use units::logs::line::date;
 
 const DAY_SECS: u64 = 86_400;
 
@@ -17,9 +18,10 @@ pub(super) const fn day_number(time: UnixTime) -> u64 {
 
 /// Formats a time as `2026-03-01T02:00:00`.
 pub fn format(time: UnixTime) -> String {
-    let time = time.secs();
-    let (year, month, day) = date(time / DAY_SECS);
-    format!("{year}-{month:02}-{day:02}T{:02}:{:02}:{:02}", time / 3600 % 24, time / 60 % 60, time % 60)
+    let secs = i64::try_from(time.secs()).unwrap_or(i64::MAX);
+    let mut text = UtcDateTime::from_timespec(secs, 0).unwrap_or(UtcDateTime::MAX).to_string();
+    text.truncate(text.len() - ".000000000Z".len());
+    text
 }
 
 /// Parses a day, a minute or a second, and returns its last second. The text is a prefix of what [`format()`] writes.
@@ -56,18 +58,12 @@ fn offset_secs(zone: &str) -> Option<u64> {
 }
 
 fn parse(text: &str) -> Option<UnixTime> {
-    let field = |start: usize, length: usize| number::<u64>(text.get(start..start + length)?);
-    let year = field(0, 4)?;
-    let month = field(5, 2)?;
-    let day = field(8, 2)?;
+    let year = number(text.get(..4)?)?;
+    let field = |start: usize| number(text.get(start..start + 2)?);
+    let time = UtcDateTime::new(year, field(5)?, field(8)?, field(11)?, field(14)?, field(17)?, 0).ok()?;
+    let time = UnixTime::from_secs(time.unix_time().try_into().ok()?);
 
-    // Howard Hinnant's `days_from_civil`. The year begins in March here, so that a leap day is its last day.
-    // `(153 * month + 2) / 5` is the number of days before the month, and 719,469 is the number of 1970-01-01.
-    let (year, month) = if month > 2 { (year, month - 3) } else { (year.checked_sub(1)?, month + 9) };
-    let days = (year * 365 + year / 4 - year / 100 + year / 400 + (153 * month + 2) / 5 + day).checked_sub(719_469)?;
-    let time = UnixTime::from_secs(days * DAY_SECS + field(11, 2)? * 3600 + field(14, 2)? * 60 + field(17, 2)?);
-
-    // Formatting it again rejects invalid dates and wrong separators.
+    // Formatting it again rejects wrong separators and a leap second.
     (format(time) == text).then_some(time)
 }
 

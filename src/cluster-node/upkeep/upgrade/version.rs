@@ -6,6 +6,7 @@ use std::fmt::{self, Display, Formatter};
 use std::str::FromStr;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
+use tz::UtcDateTime;
 
 use crate::upgrade::INSTALL_NOW;
 use base::UnixTime;
@@ -57,13 +58,10 @@ impl Version {
     /// The date, in days since 1970.
     fn day(&self) -> Option<u64> {
         let date = self.numbers.iter().find(|number| (19_700_101..=99_991_231).contains(*number))?;
-        let year = date / 10_000;
-        let month = date / 100 % 100;
-        let day = date % 100;
-        // Howard Hinnant's `days_from_civil`. The year is counted from March, so that the leap day is its last day.
-        // `(153 * month + 2) / 5` is the number of days before the month, and 719,469 is the number of 1970-01-01.
-        let (year, month) = if month > 2 { (year, month - 3) } else { (year - 1, month + 9) };
-        (year * 365 + year / 4 - year / 100 + year / 400 + (153 * month + 2) / 5 + day).checked_sub(719_469)
+        let month = u8::try_from(date / 100 % 100).ok()?;
+        let day = u8::try_from(date % 100).ok()?;
+        let midnight = UtcDateTime::new(i32::try_from(date / 10_000).ok()?, month, day, 0, 0, 0, 0).ok()?;
+        u64::try_from(midnight.unix_time() / 86_400).ok()
     }
 
     /// A text whose alphabetical order is that of the versions: each number is preceded by a letter for its count of

@@ -1,8 +1,10 @@
 //! Formats and parses points in time and durations in systemd's notation: `Mon 2026-11-23 05:33:11 UTC`, `5min 3s ago`.
 //! All times are UTC.
 
+use tz::UtcDateTime;
+
 use base::text::number;
-use units::logs::line::date;
+use units::logs::line::stamp;
 
 const SECOND_MS: u64 = 1_000;
 const MINUTE_MS: u64 = 60 * SECOND_MS;
@@ -34,14 +36,10 @@ pub const TIME_FORMATS: &str = "\"10 min ago\", \"-1h\", \"today\", \"yesterday\
 
 /// Formats a Unix time in milliseconds: `Mon 2026-11-23 05:33:11 UTC`.
 pub fn format_time(millis: u64) -> String {
-    let days = millis / DAY_MS;
-    let second = millis % DAY_MS / SECOND_MS;
-    let (year, month, day) = date(days);
-    let hour = second / 3600;
-    let minute = second / 60 % 60;
-    let second = second % 60;
-    let weekday = weekday(days).get(..3).unwrap_or_default();
-    format!("{weekday} {year:04}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02} UTC")
+    let weekday = weekday(millis / DAY_MS).get(..3).unwrap_or_default();
+    let stamp = stamp(millis).replace('T', " ");
+    let (without_fraction, _) = stamp.split_once('.').unwrap_or_default();
+    format!("{weekday} {without_fraction} UTC")
 }
 
 /// Formats a duration in milliseconds in its two largest units: `5min 3s`, `1 day 2h`.
@@ -115,9 +113,9 @@ fn parse_date_time(text: &str, midnight: u64) -> Option<u64> {
     };
 
     let (day, time) = match bare.split_once([' ', 'T']) {
-        Some((day, time)) => (parse_date(day)?.checked_mul(DAY_MS)?, parse_time_of_day(time.trim_start())?),
+        Some((day, time)) => (parse_date(day)?, parse_time_of_day(time.trim_start())?),
         None if bare.contains(':') => (midnight, parse_time_of_day(bare)?),
-        None => (parse_date(bare)?.checked_mul(DAY_MS)?, 0),
+        None => (parse_date(bare)?, 0),
     };
 
     if let Some(word) = named {
@@ -131,23 +129,13 @@ fn parse_date_time(text: &str, midnight: u64) -> Option<u64> {
     day.checked_add(time)
 }
 
-/// Parses `2026-01-31` into days since 1970-01-01.
+/// Parses `2026-01-31` into the milliseconds of Unix time at which that day begins.
 fn parse_date(text: &str) -> Option<u64> {
-    let mut parts = text.split('-').map(number::<u64>);
-    let year = parts.next()??;
-    let month = parts.next()??;
-    let day = parts.next()??;
-    if parts.next().is_some() || !(1970..10_000).contains(&year) || !(1..=12).contains(&month) || day == 0 {
-        return None;
-    }
-    // This is Howard Hinnant's `days_from_civil`. Years begin in March, as in `date`. An era has 400 years, or 146,097
-    // days, and 1970-01-01 is day 719,468.
-    let (year, month_from_march) = if month > 2 { (year, month - 3) } else { (year - 1, month + 9) };
-    let in_era = year % 400 * 365 + year % 400 / 4 - year % 400 / 100 + (153 * month_from_march + 2) / 5 + day - 1;
-    let days = (year / 400 * 146_097 + in_era).checked_sub(719_468)?;
-    // For a day beyond the end of its month, `date` returns another day.
-    let (_, same_month, same_day) = date(days);
-    ((same_month, same_day) == (month, day)).then_some(days)
+    let (year, rest) = text.split_once('-')?;
+    let (month, day) = rest.split_once('-')?;
+    let year = number(year).filter(|year| *year < 10_000)?;
+    let midnight = UtcDateTime::new(year, number(month)?, number(day)?, 0, 0, 0, 0).ok()?;
+    u64::try_from(midnight.unix_time()).ok()?.checked_mul(SECOND_MS)
 }
 
 /// Parses `12:30`, `12:30:59` or `12:30:59.250` into milliseconds since midnight.

@@ -7,12 +7,12 @@ use serde::{Deserialize, Serialize};
 
 use super::fleet::{Fleet, Rollout};
 use super::{PollError, Scheduler, Settings};
+use crate::backup::date;
 use crate::upgrade::ledger::{Attempt, Ledger};
 use crate::upgrade::releases::Release;
 use crate::upgrade::{INSTALL_NOW, install_only};
 use base::UnixTime;
 use findings::{Finding, Kind, Severity};
-use units::logs::line::date;
 
 /// A channel that has failed for this long is reported. A shorter failure may be a release that is being copied to the
 /// server.
@@ -255,7 +255,7 @@ impl Scheduler {
 }
 
 fn utc(time: UnixTime) -> String {
-    let time = time.secs();
-    let (year, month, day) = date(time / 86_400);
-    format!("{year}-{month:02}-{day:02} {:02}:{:02} UTC", time / 3600 % 24, time / 60 % 60)
+    let text = date::format(time).replace('T', " ");
+    let (without_seconds, _) = text.rsplit_once(':').unwrap_or_default();
+    format!("{without_seconds} UTC")
 }
