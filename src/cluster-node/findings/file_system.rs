@@ -2,7 +2,7 @@
 
 use crate::finding::{Finding, Severity};
 use crate::kind::Kind;
-use base::render::size;
+use render::size;
 
 /// Above this share of a file system, kubelet deletes unused images. It evicts pods soon after.
 const MAX_USED_PERCENT: u128 = 85;

@@ -1,7 +1,7 @@
 //! The texts of `-help` and of the man page, built from the table of settings.
 
 use crate::settings::{SETTINGS, Setting, ValueKind};
-use base::render::roff::Roff;
+use render::roff::Roff;
 
 /// Options that are not in the table of settings, and a special value of `-retry-join`.
 const EXTRA_OPTIONS: [(&str, &str); 3] = [

@@ -1,5 +1,4 @@
-//! What all programs share: text from outside, time, errors, the names of signals, mounts, and output for people.
-//! Pure.
+//! What all programs share: text from outside, time, errors, the names of signals, and mounts. Pure.
 #![forbid(unsafe_code)]
 #![cfg_attr(not(test), deny(clippy::disallowed_macros, clippy::expect_used, clippy::unwrap_used))]
 #![cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
@@ -9,7 +8,6 @@ pub mod duration;
 mod error;
 pub mod logging;
 pub mod mounts;
-pub mod render;
 pub mod rng;
 pub mod signal;
 pub mod stop_env;

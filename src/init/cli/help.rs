@@ -7,8 +7,8 @@ use clap::builder::PossibleValuesParser;
 use clap::{Command, ValueEnum};
 use clap_mangen::Man;
 
-use base::render::columns::{width, wrap_words};
-use base::render::roff::{Roff, backticks_to_bold};
+use render::columns::{width, wrap_words};
+use render::roff::{Roff, backticks_to_bold};
 
 /// The width of a help page in columns.
 pub const PAGE_COLUMNS: usize = 80;

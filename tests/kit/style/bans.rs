@@ -5,7 +5,7 @@ use super::source::{Finding, Source, files, finding, rust};
 /// The crates of PID 1 and `logd`.
 const INIT: &[&str] = &["base", "units", "sys", "pid1", "logd"];
 /// The parts of those crates that neither program calls.
-const OUTSIDE_OF_INIT: &[&str] = &["src/init/base/render/", "src/init/base/url.rs"];
+const OUTSIDE_OF_INIT: &[&str] = &["src/init/base/url.rs"];
 
 /// The code that runs on a machine before PID 1.
 const BEFORE_PID_1: &[&str] = &[

@@ -14,6 +14,7 @@ const PURE: &[&str] = &[
     "import",
     "k3s-policy",
     "mesh",
+    "render",
     "units",
     "upkeep",
 ];

@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 use log::info;
 
 use base::logging::reason;
-use base::render::size;
 use node::files::{self, Location};
 use node::state::backup::{PROGRESS, Progress, lock_path};
 use node::{Paths, lock, supervisor};
+use render::size;
 
 /// How often a terminal gets a line of progress.
 const SHOWN_INTERVAL: Duration = Duration::from_secs(10);

@@ -3,9 +3,9 @@
 use clap::CommandFactory;
 
 use super::arguments::{CommandLine, EXIT_CODES};
-use base::render::roff::Roff;
 use cli::help;
 use config::environment::VARIABLES;
+use render::roff::Roff;
 
 /// Environment variables without a corresponding key in node.yaml.
 const OTHERS: [(&str, &str); 3] = [

@@ -11,7 +11,7 @@ use super::copy::{Kind, SETTINGS, Snapshot};
 use super::date::{self, DAY};
 use super::record::{Position, Predecessor, Record, Saved};
 use base::UnixTime;
-use base::render::size;
+use render::size;
 
 /// For this long, a source without files is still reported, and the backups from before a reinstallation are still a
 /// candidate for a restore.

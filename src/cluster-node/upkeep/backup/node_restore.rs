@@ -12,8 +12,8 @@ use super::copy::{ETCD, Kind, SETTINGS, Snapshot};
 use super::line::{self, Line, Moment};
 use super::record::{Position, Predecessor};
 use super::{date, volume};
-use base::render::size;
 use k3s_policy::version::Version;
+use render::size;
 
 /// The name of the [`Manifest`] among the saved settings.
 pub const MANIFEST: &str = "node.json";

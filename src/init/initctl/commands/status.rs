@@ -12,7 +12,7 @@ use crate::readers::{log_reader, time_zone};
 use crate::target::Target;
 use crate::terminal::Terminal;
 use base::logging::reason;
-use base::render::columns::truncated;
+use render::columns::truncated;
 use units::control::{Status, UnitStatus};
 use units::unit::is_valid_name;
 

@@ -1,7 +1,7 @@
 //! Formats the changes of a reload for the terminal.
 
-use base::render::columns::table;
 use base::text::printable;
+use render::columns::table;
 use units::control::Change;
 use units::unit::ReloadEffect;
 

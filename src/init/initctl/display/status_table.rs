@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::health::Health;
 use crate::display::job;
-use base::render::columns::{padded, truncated, width, wrap_words};
+use render::columns::{padded, truncated, width, wrap_words};
 use units::control::Status;
 use units::control::status_table::{COLUMNS, NAME, PID, RESTARTS, SINCE, STATE, WHY};
 use units::unit::UnitState;

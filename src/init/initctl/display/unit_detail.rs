@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use super::status_table::coloured;
 use base::duration::short;
-use base::render::columns::wrap_words;
-use base::render::size;
 use base::text::printable;
+use render::columns::wrap_words;
+use render::size;
 use units::control::Usage;
 use units::control::status::{HistoryEntry, Status, UnitStatus};
 use units::logs::line::stamp;
@@ -146,7 +146,7 @@ fn usage_text(usage: &Usage) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use base::render::columns::width;
+    use render::columns::width;
     use units::control::Usage;
     use units::control::status::{Status, UnitStatus};
     use units::unit::UnitState;

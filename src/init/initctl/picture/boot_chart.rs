@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use base::duration::short;
-use base::render::columns::{padded, truncated, width};
-use base::render::svg::{FONT_SIZE_PX, Rect, Svg, text_width, to_f64};
 use base::text::printable;
+use render::columns::{padded, truncated, width};
+use render::svg::{FONT_SIZE_PX, Rect, Svg, text_width, to_f64};
 use units::control::{Status, UnitStatus};
 use units::unit::{RECOVERED_AFTER, UnitState};
 

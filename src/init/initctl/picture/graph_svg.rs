@@ -3,8 +3,8 @@
 use super::graph::{EdgeKind, Graph, Node};
 use super::graph_layout::{Layout, Route};
 use crate::display::health::Health;
-use base::render::columns::truncated;
-use base::render::svg::{FONT_SIZE_PX, Rect, Svg, text_width, to_f64};
+use render::columns::truncated;
+use render::svg::{FONT_SIZE_PX, Rect, Svg, text_width, to_f64};
 use units::unit::UnitState;
 
 /// The space around the picture.

@@ -1,7 +1,7 @@
 //! Wraps and colours the lines of the page, and divides the rows of a screen among its sections.
 
-use base::render::columns::{padded, width};
 use base::text::printable;
+use render::columns::{padded, width};
 
 /// The column at which the text behind a label begins, as in `node-agent status`.
 const TEXT_COLUMN: usize = 11;

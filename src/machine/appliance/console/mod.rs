@@ -9,10 +9,10 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
 use base::Time;
-use base::render::columns::aligned;
 use base::text::printable;
 use layout::{Colour, Line, Section};
 pub use layout::{Page, Size};
+use render::columns::aligned;
 use units::unit::UnitState;
 use upkeep::machine_status::InstallProgress;
 

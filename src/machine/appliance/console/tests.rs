@@ -2,8 +2,8 @@
 
 use super::{Access, Address, Facts, Peer, Size, Unit};
 use base::Time;
-use base::render::columns::width;
 use kit::golden::assert_golden;
+use render::columns::width;
 use units::unit::UnitState;
 use upkeep::machine_status::{InstallProgress, InstallStep};
 

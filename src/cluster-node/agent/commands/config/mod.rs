@@ -11,12 +11,12 @@ use std::process::{Command, Stdio};
 
 use super::arguments::{ConfigArgs, Query, Request, usage_error};
 use base::logging::reason;
-use base::render::columns::table;
 use config::{NodeYaml, joined, value};
 use node::machine::config_state;
 use node::state::config_file;
 use node::state::config_summary::{summary, unreadable};
 use node::{Failure, Host, Paths, files, print_text};
+use render::columns::table;
 use source::{name_of, open};
 use upkeep::settings::origins;
 

@@ -21,13 +21,13 @@ use arguments::GuestAction;
 pub(super) use arguments::GuestArgs;
 use base::UnixTime;
 use base::duration::format_secs;
-use base::render::columns;
 use base::text::printable;
 use cluster::membership::{Command, GuestLine, GuestRequest, Overview, Profile, Review};
 use mesh::{WgKey, hosts};
 use network::connection::current;
 use network::firewall;
 use node::{Failure, Node, Paths, clock, print_json, print_text, random};
+use render::columns;
 
 /// Interval between requests to the agent while nodes have not answered.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);

@@ -1,10 +1,10 @@
 //! The text of `node-agent nodes`.
 
 use base::duration::format_secs;
-use base::render::columns::{self, table, truncated};
-use base::render::size;
 use cluster::summary::{SharedConfig, Summary, Usage};
 use findings::Finding;
+use render::columns::{self, table, truncated};
+use render::size;
 use serde::Serialize;
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;

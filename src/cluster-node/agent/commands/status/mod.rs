@@ -9,8 +9,6 @@ use log::warn;
 use serde::Serialize;
 
 use base::duration::format_secs;
-use base::render::columns::table;
-use base::render::size;
 use base::text::printable;
 use base::{Time, UnixTime};
 use findings::{Finding, Findings, Kind, Severity};
@@ -22,6 +20,8 @@ use network::report::{Document, Peer, VERSION, expelled};
 use node::machine::image;
 use node::{Failure, Host, Paths, clock, print_json, print_text};
 use picture::Mesh;
+use render::columns::table;
+use render::size;
 
 /// The columns that the label of a line takes.
 const LABEL_WIDTH: usize = 10;

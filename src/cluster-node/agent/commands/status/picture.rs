@@ -8,10 +8,10 @@ use serde::Serialize;
 
 use base::UnixTime;
 use base::duration::format_secs;
-use base::render::columns::{truncated, width};
-use base::render::svg::{FONT_SIZE_PX, Rect, Svg, text_width, to_f64};
 use network::report::tunnel_state::State;
 use network::report::{Document, Peer};
+use render::columns::{truncated, width};
+use render::svg::{FONT_SIZE_PX, Rect, Svg, text_width, to_f64};
 
 /// In pixels: the margin of the picture, the height of a node's box, its padding, the space between boxes, and the
 /// height of the legend.

@@ -17,11 +17,11 @@ use log::info;
 use serde_json::Value;
 
 use base::logging::reason;
-use base::render::size;
 use base::text;
 use config::{Config, NodeYaml};
 use node::{Failure, Host, Paths, clock, files, print_text, run, underlay};
 use redactor::Redactor;
+use render::size;
 use secrets::COMMAND_TIMEOUT;
 
 /// The directory that the archive unpacks into.

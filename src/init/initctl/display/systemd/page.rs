@@ -8,9 +8,9 @@ use super::{INACTIVE, MainExit, SystemdState, result, system_state, systemd_stat
 use crate::display::calendar;
 use crate::display::status_table::coloured;
 use base::duration::short;
-use base::render::columns::{aligned, truncated};
-use base::render::size;
 use base::text::printable;
+use render::columns::{aligned, truncated};
+use render::size;
 use units::control::status::{Status, UnitStatus};
 use units::unit::UnitState;
 

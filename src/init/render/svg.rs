@@ -2,8 +2,8 @@
 
 use std::fmt::{Display, Write};
 
-use super::columns;
-use crate::text::replace_control;
+use crate::columns;
+use base::text::replace_control;
 
 /// The font size in pixels.
 pub const FONT_SIZE_PX: f64 = 13.0;

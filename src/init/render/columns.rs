@@ -1,5 +1,7 @@
 //! Measures text in terminal columns, and truncates, pads and wraps it.
 
+use unicode_width::UnicodeWidthChar;
+
 /// Marks truncated text.
 const ELLIPSIS: char = '…';
 
@@ -85,51 +87,16 @@ fn push_line(out: &mut String, line: &str) {
     out.push('\n');
 }
 
-/// The number of columns that a terminal uses for `character`.
+/// The number of columns that a terminal uses for `character`: never more than two, although Unicode gives U+17D8
+/// three. A control character counts as the `?` that replaces it.
 fn char_width(character: char) -> usize {
-    let within = |ranges: &[(char, char)]| ranges.iter().any(|(from, to)| (*from..=*to).contains(&character));
-    if within(ZERO_WIDTH) {
-        0
-    } else if within(DOUBLE_WIDTH) {
-        2
-    } else {
-        1
-    }
+    character.width().unwrap_or(1).min(2)
 }
-
-/// Combining marks (the blocks that contain only Unicode category Mn), zero-width spaces and joiners.
-const ZERO_WIDTH: &[(char, char)] = &[
-    ('\u{300}', '\u{36f}'),
-    ('\u{1ab0}', '\u{1aff}'),
-    ('\u{1dc0}', '\u{1dff}'),
-    ('\u{200b}', '\u{200d}'),
-    ('\u{20d0}', '\u{20ff}'),
-    ('\u{fe00}', '\u{fe0f}'),
-    ('\u{fe20}', '\u{fe2f}'),
-    ('\u{feff}', '\u{feff}'),
-];
-
-/// Blocks of wide characters (East_Asian_Width W and F, and emoji).
-const DOUBLE_WIDTH: &[(char, char)] = &[
-    ('\u{1100}', '\u{115f}'),
-    ('\u{2e80}', '\u{303e}'),
-    ('\u{3041}', '\u{a4cf}'),
-    ('\u{a960}', '\u{a97f}'),
-    ('\u{ac00}', '\u{d7a3}'),
-    ('\u{f900}', '\u{faff}'),
-    ('\u{fe30}', '\u{fe6f}'),
-    ('\u{ff00}', '\u{ff60}'),
-    ('\u{ffe0}', '\u{ffe6}'),
-    ('\u{1f300}', '\u{1f64f}'),
-    ('\u{1f680}', '\u{1f6ff}'),
-    ('\u{1f900}', '\u{1faff}'),
-    ('\u{20000}', '\u{3fffd}'),
-];
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::text::printable;
+    use base::text::printable;
 
     #[test]
     fn display_width_of_characters() {
@@ -137,6 +104,9 @@ mod tests {
         {
             assert_eq!(width(text), columns, "{text}");
         }
+
+        // A Thai vowel above its consonant, an emoji among narrow symbols, and the one character of three columns.
+        assert_eq!(["\u{e01}\u{e34}", "\u{2705}", "\u{17d8}"].map(width), [1, 2, 2]);
     }
 
     #[test]
