@@ -5,9 +5,9 @@ use std::time::Duration;
 use serde_json::{Map, Value};
 
 use crate::reader::{Field, Fields, Reader};
+use crate::url::Url;
 use crate::{Config, Invalid, capabilities, placeholders};
 use base::duration;
-use base::url::Url;
 
 /// The name of the section, at the top level and below `roles.capabilities`.
 pub(crate) const KEY: &str = "alerts";

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use serde_json::{Map, Value};
 
 use crate::reader::{Field, Fields, Reader};
+use crate::url::Url;
 use crate::{Config, Invalid, Mistake, disks, placeholders, value};
 use base::text::number;
 use units::jobs::Schedule;
@@ -100,7 +101,8 @@ impl Destination {
                 ))
             }
             Some(("rest", url)) if is_http(url) && !url.contains(['?', '#', ' ']) => {
-                base::url::Url::parse(url)?;
+                // restic converts an international host name, which `Url` refuses.
+                Url::parse(&url.replace(|letter: char| !letter.is_ascii(), "x"))?;
                 Ok(Destination::Http(text.to_owned()))
             }
             Some(("rest", _)) => Err(invalid("not the URL of a REST server", "rest:https://HOST:8000")),
@@ -416,6 +418,8 @@ mod tests {
             ("rest:http://u:p@a:8000", "rest:http://u:p@a:8000/n1"),
             ("rest:http://u:p%25@a/me@b", "rest:http://u:p%25@a/me@b/n1"),
             ("rest:http://a:8000/me@b", "rest:http://a:8000/me@b/n1"),
+            ("rest:https://bücher.example/<ä>", "rest:https://bücher.example/<ä>/n1"),
+            ("rest:http://[fe80::1%25eth0]:8000", "rest:http://[fe80::1%25eth0]:8000/n1"),
             ("sftp:u@a:backups", "sftp:u@a:backups/n1"),
             ("sftp://u@a:23//b", "sftp://u@a:23//b/n1"),
         ] {

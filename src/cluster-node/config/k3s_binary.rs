@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 use crate::Invalid;
 pub use crate::mistake::K3S_BINARY_KEY as KEY;
 use crate::reader::{Field, Reader};
+use crate::url::{Url, is_url, redacted};
 use base::text;
-use base::url::{Url, is_url, redacted};
 
 /// The architectures, by the names of Debian and of the releases of k3s.
 const ARCHITECTURES: [&str; 2] = ["amd64", "arm64"];

@@ -36,6 +36,7 @@ mod ssh_keys;
 pub mod time_zone;
 pub mod tree;
 pub mod upgrade;
+pub mod url;
 pub mod value;
 pub mod virtual_ip;
 pub mod warnings;

@@ -3,9 +3,9 @@
 use std::net::IpAddr;
 
 use crate::reader::{Field, Reader};
+use crate::url::Url;
 use crate::{Invalid, value};
 use base::text::pattern::matches_pattern;
-use base::url::Url;
 use mesh::address::parse_cidr;
 use mesh::peers::network;
 
@@ -45,10 +45,9 @@ impl Proxies {
         if has_proxy_variable("CONTAINERD_", &read) {
             return Vec::new();
         }
-        let Ok(Url { location, .. }) = parse(text) else { return Vec::new() };
+        // Go has another default port, so containerd gets the parsed URL, which has the port.
+        let Ok(url) = parse(text).map(|url| url.origin_with_credentials()) else { return Vec::new() };
 
-        // Go has another default port, so containerd gets the parsed location, which has the port.
-        let url = with_credentials(&location, text);
         let exceptions = [self.exceptions.as_slice(), direct].concat();
         vec![
             ("CONTAINERD_HTTP_PROXY", url.clone()),
@@ -98,14 +97,6 @@ fn no_proxy_variable(
     (name, entries.join(","))
 }
 
-/// Inserts the credentials of the URL `written`, if it has any, into `location`.
-fn with_credentials(location: &str, written: &str) -> String {
-    match written.split_once("://").and_then(|(_, rest)| rest.rsplit_once('@')) {
-        Some((credentials, _)) => location.replacen("://", &format!("://{credentials}@"), 1),
-        None => location.to_owned(),
-    }
-}
-
 /// Parses the URL of a proxy, with curl's default scheme and port.
 fn parse(text: &str) -> Result<Url, Invalid> {
     let invalid = |cause| Invalid::new(cause, "write http://HOST:PORT or http://USER:PASSWORD@HOST:PORT");
@@ -114,17 +105,16 @@ fn parse(text: &str) -> Result<Url, Invalid> {
         return Err(invalid("only http and https proxies are supported"));
     }
 
-    let url = Url::parse(&format!("{scheme}://{rest}"))?;
-    // The location is `SCHEME://HOST[:PORT]/...`, so its third part has the host and the port.
-    let host = url.location.split(['/', '?']).nth(2).unwrap_or_default();
-    if !host.chars().all(|letter| letter.is_ascii_alphanumeric() || "-._:[]".contains(letter)) {
+    let mut url = Url::parse(&format!("{scheme}://{rest}"))?;
+    if !url.server.as_str().chars().all(|letter| letter.is_ascii_alphanumeric() || "-._:[]".contains(letter)) {
         return Err(invalid("its host is not valid"));
     }
 
-    // The colons of an IPv6 address stand before its `]`.
-    let has_port = host.rsplit(']').next().is_some_and(|end| end.contains(':'));
-    let default_port = if has_port || url.is_https { "" } else { ":1080" };
-    Ok(Url { location: format!("{}://{host}{default_port}", scheme.to_ascii_lowercase()), ..url })
+    url.path.clear();
+    if !url.is_https && url.server.port().is_none() {
+        url.server = format!("{}:1080", url.server).parse().map_err(|_| invalid("its host is not valid"))?;
+    }
+    Ok(url)
 }
 
 /// Whether an entry of `no_proxy` applies to a host.
@@ -163,7 +153,7 @@ mod tests {
             let proxies = NodeYaml::parse(b"network: {proxy: 'file:1'}").proxies;
             let proxies = proxies.with_environment(|name| read(name).map(str::to_owned));
 
-            let chosen = |is_https| proxies.choose(is_https, "nas.example").map(|url| url.unwrap().location);
+            let chosen = |is_https| proxies.choose(is_https, "nas.example").map(|url| url.unwrap().location());
             assert_eq!([false, true].map(chosen).map(Option::unwrap_or_default), expected, "{variables}");
         }
     }

@@ -6,8 +6,8 @@ use std::time::Duration;
 use serde_json::{Map, Value};
 
 use crate::reader::{Field, Fields, Reader};
+use crate::url::Url;
 use crate::{Config, Invalid, capabilities};
-use base::url::Url;
 use units::jobs::Schedule;
 
 /// The name of the section, at the top level and below `roles.capabilities`.

@@ -14,7 +14,6 @@ pub mod stop_env;
 pub mod suggest;
 pub mod text;
 pub mod time;
-pub mod url;
 
 pub use error::{Context, Error, Result};
 pub use rng::{Rng, SplitMix64};

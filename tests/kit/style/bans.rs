@@ -4,8 +4,6 @@ use super::source::{Finding, Source, files, finding, rust};
 
 /// The crates of PID 1 and `logd`.
 const INIT: &[&str] = &["base", "units", "sys", "pid1", "logd"];
-/// The parts of those crates that neither program calls.
-const OUTSIDE_OF_INIT: &[&str] = &["src/init/base/url.rs"];
 
 /// The code that runs on a machine before PID 1.
 const BEFORE_PID_1: &[&str] = &[
@@ -65,9 +63,7 @@ fn pid_1_cannot_panic_or_block() {
         }
     }
 
-    let is_init = |source: &&Source| {
-        INIT.contains(&source.crate_name()) && !OUTSIDE_OF_INIT.iter().any(|path| source.path.starts_with(path))
-    };
+    let is_init = |source: &&Source| INIT.contains(&source.crate_name());
     let found: Vec<_> = rust("src").iter().filter(is_init).flat_map(indexing).collect();
     super::assert_no_findings(&found);
 }

@@ -7,7 +7,7 @@ use std::process::Command;
 use std::{env, io, iter};
 
 use base::logging::reason;
-use base::url::{is_plain_http, is_url, redacted};
+use config::url::{is_plain_http, is_url, redacted};
 use node::http::{Route, download};
 use node::machine::image::read_manifest;
 use node::{Failure, Paths};

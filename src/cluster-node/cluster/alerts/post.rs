@@ -160,11 +160,9 @@ pub(super) fn plain_name(name: &str) -> String {
     name.chars().take(MAX_NAME_CHARS).map(plain).collect()
 }
 
-/// The content type and the body with which the service at `location` shows `text` as it is. `location` is a URL
-/// without credentials.
-pub fn body(location: &str, text: &str) -> (&'static str, String) {
-    // The host is the third part of `scheme://host:port/path`. The added dot makes `slack.com` match `.slack.com`.
-    let host = location.split(['/', '?']).nth(2).and_then(|host| host.split(':').next()).unwrap_or_default();
+/// The content type and the body with which the service at `host` shows `text` as it is.
+pub fn body(host: &str, text: &str) -> (&'static str, String) {
+    // The added dot makes `slack.com` match `.slack.com`.
     let host = format!(".{}", host.to_ascii_lowercase());
     let is_below = |domains: [&str; 2]| domains.iter().any(|domain| host.ends_with(domain));
 
@@ -210,16 +208,16 @@ mod tests {
         let text = Post::new("a", vec![item(News::Fault, "@here\n", "<!channel> ``` [x](http://e) & @everyone")]).text;
         assert_eq!(text, "_here_: <!channel> ``` [x](http:/ /e) & @everyone\n(sent by a)");
 
-        for url in ["https://ntfy.sh/discord.com", "http://notslack.com:80", "http://a?.slack.com"] {
-            assert_eq!(body(url, &text), ("text/plain; charset=utf-8", text.clone()));
+        for host in ["ntfy.sh", "notslack.com", "discord.com.example"] {
+            assert_eq!(body(host, &text), ("text/plain; charset=utf-8", text.clone()));
         }
 
-        let parsed = |url| {
-            let (content_type, body) = body(url, &text);
+        let parsed = |host| {
+            let (content_type, body) = body(host, &text);
             assert_eq!(content_type, "application/json");
             serde_json::from_str::<Value>(&body).unwrap()
         };
-        let slack = parsed("https://Hooks.Slack.com/services/T/B/X");
+        let slack = parsed("Hooks.Slack.com");
         assert!(!slack.to_string().contains(['<', '>']), "{slack}");
         assert!(slack["text"].as_str().unwrap().contains(" &amp; "), "{slack}");
         assert_eq!(&slack["mrkdwn"], &json!(false));
@@ -227,7 +225,7 @@ mod tests {
 
         let content = "```\n_here_: <!channel> ''' [x](http:/ /e) & @everyone\n(sent by a)\n```";
         let discord = json!({"content": content, "allowed_mentions": {"parse": []}, "flags": 4});
-        assert_eq!(parsed("https://discord.com:443/api/webhooks/1/x"), discord);
+        assert_eq!(parsed("discord.com"), discord);
     }
 
     #[test]

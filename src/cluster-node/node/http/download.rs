@@ -21,8 +21,8 @@ use crate::files;
 use crate::state::config_file;
 use base::UnixTime;
 use base::logging::reason;
-use base::url::Url;
 use config::proxy::Proxies;
+use config::url::Url;
 use upkeep::upgrade::progress::{Stage, Transfer};
 
 /// Timeout for a name lookup, a connection, and each read.

@@ -10,8 +10,8 @@ use ureq::http::Request;
 use super::Route;
 use super::download::{agent, explain};
 use crate::Paths;
-use base::url::Url;
 use cluster::alerts::post::{self, Outcome};
+use config::url::Url;
 
 /// Timeout for a whole request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
@@ -28,8 +28,8 @@ pub fn notify(paths: &Paths, url: &str, text: Option<&str>) -> Outcome {
 fn request(paths: &Paths, url: &str, text: Option<&str>) -> base::Result<Outcome> {
     let url = Url::parse(url)?;
     let agent = agent(paths, url.is_https, Route::Environment)?;
-    let mut request = Request::builder().uri(&url.location);
-    if let Some(credentials) = &url.credentials {
+    let mut request = Request::builder().uri(url.location());
+    if let Some(credentials) = url.credentials() {
         request = request.header("Authorization", format!("Basic {}", STANDARD.encode(credentials)));
     }
 
@@ -43,7 +43,7 @@ fn request(paths: &Paths, url: &str, text: Option<&str>) -> base::Result<Outcome
         }};
     }
 
-    let body = text.map(|text| post::body(&url.location, text));
+    let body = text.map(|text| post::body(url.server.host(), text));
     let is_plain_text = body.as_ref().is_some_and(|(content_type, _)| content_type.starts_with("text/"));
     let response = match body {
         Some((content_type, body)) => run!(request.method("POST").header("Content-Type", content_type).body(body)),

@@ -13,9 +13,9 @@ use ureq::unversioned::resolver::{DefaultResolver, ResolvedSocketAddrs, Resolver
 use ureq::unversioned::transport::{Buffers, ConnectionDetails, Connector, DefaultConnector, NextTimeout, Transport};
 use ureq::{Agent, Error, Proxy};
 
-use base::url::Url;
 use config::Invalid;
 use config::proxy::Proxies;
+use config::url::Url;
 
 /// An error of the proxy, and not of the server. It travels through ureq inside an I/O error.
 #[derive(Debug)]
@@ -93,7 +93,7 @@ impl Connector for Router {
         }
 
         // Plain http: the request goes to the proxy, with the whole URL in its request line.
-        let uri = proxy.location.parse().map_err(|_| Error::InvalidProxyUrl)?;
+        let uri = proxy.location().parse().map_err(|_| Error::InvalidProxyUrl)?;
         let addrs = ProxyResolver.resolve(&uri, details.config, details.timeout)?;
         let inner = connect_to_proxy(&ConnectionDetails { uri: &uri, addrs, ..for_proxy(details) })?;
 
@@ -103,7 +103,7 @@ impl Connector for Router {
         let path = details.uri.path_and_query().map_or("", |path| path.as_str());
         let path = path.strip_prefix('/').unwrap_or(path);
         let mut after_method = format!(" http://{host}/{path} HTTP/1.1\r\n");
-        if let Some(credentials) = proxy.credentials {
+        if let Some(credentials) = proxy.credentials() {
             after_method.push_str(&format!("Proxy-Authorization: Basic {}\r\n", STANDARD.encode(credentials)));
         }
         Ok(Some(Box::new(Forwarded { inner, after_method: Some(after_method) })))
@@ -112,11 +112,11 @@ impl Connector for Router {
 
 /// The URL of a proxy as ureq takes it.
 fn with_credentials(proxy: &Url) -> String {
-    let Some(credentials) = &proxy.credentials else { return proxy.location.clone() };
+    let Some(credentials) = proxy.credentials() else { return proxy.location() };
     // Percent-encodes every byte, except the first colon, which separates user and password.
     let encoded: String = credentials.iter().map(|byte| format!("%{byte:02X}")).collect();
     let user_and_password = encoded.replacen("%3A", ":", 1);
-    proxy.location.replacen("://", &format!("://{user_and_password}@"), 1)
+    proxy.location().replacen("://", &format!("://{user_and_password}@"), 1)
 }
 
 /// A copy of `details` with which the proxy itself is reached directly.

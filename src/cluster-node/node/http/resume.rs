@@ -10,7 +10,7 @@ use ureq::http::{Response, StatusCode};
 use ureq::{Agent, Body, BodyReader, Error, Timeout};
 
 use super::stream::Route;
-use base::url::Url;
+use config::url::Url;
 
 /// Size limit for a download: the size of the ESP, which no image can exceed.
 pub(super) const MAX_FILE_BYTES: u64 = 512 << 20;
@@ -51,8 +51,8 @@ impl Request {
             Some(DOWNLOAD_TIMEOUT.checked_sub(self.began.elapsed()).ok_or(Error::Timeout(Timeout::Global))?)
         };
 
-        let mut request = self.agent.get(&self.url.location).config().timeout_global(time_left).build();
-        if let Some(credentials) = &self.url.credentials {
+        let mut request = self.agent.get(self.url.location()).config().timeout_global(time_left).build();
+        if let Some(credentials) = self.url.credentials() {
             request = request.header("Authorization", format!("Basic {}", STANDARD.encode(credentials)));
         }
         if offset > 0 {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use base::url::redacted;
+use config::url::redacted;
 use config::virtual_ip::MOVED_KEYS;
 use config::{NodeYaml, Part, inherited, k3s_binary};
 

@@ -4,9 +4,9 @@ use crate::upgrade::scheduler::Settings;
 use crate::upgrade::window::{OwnWindow, Window};
 use crate::zone::Zone;
 use base::UnixTime;
-use base::url::redacted;
 use config::Config;
 use config::upgrade::Upgrade;
+use config::url::redacted;
 
 /// The section `upgrade:`; `None` without a channel. `zone` reads the time zone of the machine.
 pub fn settings(config: &Config, zone: impl FnOnce() -> Zone) -> Option<Settings> {

@@ -180,7 +180,7 @@ impl Redactor {
             if let Some((_, query)) = url.split_once('?') {
                 self.add_text(query);
             }
-            *value = base::url::redacted(&url).into();
+            *value = config::url::redacted(&url).into();
         }
 
         // A secret name hides its value, with two exceptions: a unit may have any name, and the values of a unit's

@@ -1,4 +1,7 @@
-//! The URL of an upgrade file. Its password and its query, which may be a token, are secrets.
+//! The URL of a download, an alert or a proxy. Its password and its query, which may be a token, are secrets.
+
+use http::uri::Authority;
+use percent_encoding::percent_decode_str;
 
 /// Whether `source` is a URL, of any scheme, and not a path.
 pub fn is_url(source: &str) -> bool {
@@ -36,59 +39,57 @@ pub fn is_plain_http(source: &str) -> bool {
 /// An http or https URL, split for a request. It has no `Debug`, because of its secrets.
 pub struct Url {
     pub is_https: bool,
-    /// The URL without credentials and fragment.
-    pub location: String,
-    /// `USER:PASSWORD`, percent-decoded.
-    pub credentials: Option<Vec<u8>>,
+    /// The host and the port.
+    pub server: Authority,
+    /// The path and the query. They are not validated, since restic accepts more than our own client.
+    pub(crate) path: String,
+    /// `USER:PASSWORD` or `USER`, as it is written.
+    user_info: Option<String>,
 }
 
 impl Url {
     /// Splits a URL. The error has cause and remedy, and no part of the URL.
     pub fn parse(source: &str) -> Result<Url, &'static str> {
         let (scheme, rest) = source.split_once("://").unwrap_or_default();
-        let scheme = scheme.to_ascii_lowercase();
-        if scheme != "http" && scheme != "https" {
+        let is_https = scheme.eq_ignore_ascii_case("https");
+        if !is_https && !scheme.eq_ignore_ascii_case("http") {
             return Err("its scheme is neither http nor https; name a file, or such a URL");
         }
-        let (authority, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
-        let (credentials, host) = match authority.rsplit_once('@') {
-            Some((credentials, host)) => (Some(credentials), host),
-            None => (None, authority),
-        };
-        // An IPv6 address has colons inside its brackets, so the port is searched after the `]`.
-        let port = host.rsplit(']').next().and_then(|end| end.split_once(':')).map(|(_, port)| port);
-        if host.is_empty() || port.is_some_and(|port| port.parse::<u16>().is_err()) {
-            return Err("its host or port is not valid; in a password, write / as %2F, ? as %3F, and # as %23");
-        }
-        let credentials = credentials.map(|text| {
-            let missing_colon = if text.contains(':') { "" } else { ":" };
-            percent_decoded(&format!("{text}{missing_colon}"))
-        });
-        let path = path.split('#').next().unwrap_or_default();
-        Ok(Url { is_https: scheme == "https", location: format!("{scheme}://{host}{path}"), credentials })
-    }
-}
 
-/// Decodes `%XX`. Any other `%` stays.
-fn percent_decoded(text: &str) -> Vec<u8> {
-    let mut parts = text.split('%');
-    let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
-    for part in parts {
-        let (byte, rest) = split_hex_byte(part).unwrap_or((b'%', part));
-        bytes.push(byte);
-        bytes.extend(rest.as_bytes());
-    }
-    bytes
-}
+        // `http` does not get the password: it refuses characters such as `^`, `[` and `ä`, which curl accepts.
+        let rest = rest.split('#').next().unwrap_or_default();
+        let (authority, path) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
+        let (user_info, server) = authority.rsplit_once('@').unzip();
 
-/// The value of the two hexadecimal digits at the start of `text`, and the rest.
-fn split_hex_byte(text: &str) -> Option<(u8, &str)> {
-    let (digits, rest) = text.split_at_checked(2)?;
-    // `from_str_radix` accepts a leading `+`, which is not valid in an escape.
-    if digits.starts_with('+') {
-        return None;
+        // `Authority` ignores a port that is no number. Such a port may be the start of a password.
+        let server = server.unwrap_or(authority).parse::<Authority>().ok();
+        let server = server
+            .filter(|server| server.port().is_some() || server.host() == server.as_str())
+            .ok_or("its host or port is not valid; in a password, write / as %2F, ? as %3F, and # as %23")?;
+        Ok(Url { is_https, server, path: path.to_owned(), user_info: user_info.map(str::to_owned) })
     }
-    Some((u8::from_str_radix(digits, 16).ok()?, rest))
+
+    fn scheme(&self) -> &'static str {
+        if self.is_https { "https" } else { "http" }
+    }
+
+    /// The URL without credentials and fragment.
+    pub fn location(&self) -> String {
+        format!("{}://{}{}", self.scheme(), self.server, self.path)
+    }
+
+    /// `USER:PASSWORD`, percent-decoded.
+    pub fn credentials(&self) -> Option<Vec<u8>> {
+        let written = self.user_info.as_deref()?;
+        let missing_colon = if written.contains(':') { None } else { Some(b':') };
+        Some(percent_decode_str(written).chain(missing_colon).collect())
+    }
+
+    /// The URL of the server alone, with the credentials as they are written.
+    pub(crate) fn origin_with_credentials(&self) -> String {
+        let user_info = self.user_info.as_ref().map(|written| format!("{written}@")).unwrap_or_default();
+        format!("{}://{user_info}{}", self.scheme(), self.server)
+    }
 }
 
 #[cfg(test)]
@@ -123,7 +124,8 @@ mod tests {
     #[test]
     fn credentials_are_taken_out_and_decoded() {
         let parse = |source| {
-            Url::parse(source).map(|url| (url.location, url.credentials.map(|bytes| String::from_utf8(bytes).unwrap())))
+            Url::parse(source)
+                .map(|url| (url.location(), url.credentials().map(|bytes| String::from_utf8(bytes).unwrap())))
         };
 
         assert_eq!(
@@ -133,7 +135,9 @@ mod tests {
         assert_eq!(parse("https://token@[fd00::1]/a"), Ok(("https://[fd00::1]/a".into(), Some("token:".into()))));
         assert_eq!(parse("http://[fd00::1]:81"), Ok(("http://[fd00::1]:81".into(), None)));
 
-        for source in ["http://me:sec/ret@host/a", "http://", "http://host:99999/", "ftp://host/a"] {
+        assert_eq!(parse("http://me:ä ^[\"%+1@Host/ü"), Ok(("http://Host/ü".into(), Some("me:ä ^[\"%+1".into()))));
+
+        for source in ["http://me:sec/ret@host/a", "http://", "http://host:99999/", "http://a b/", "ftp://host/a"] {
             assert!(parse(source).is_err(), "{source}");
         }
     }
