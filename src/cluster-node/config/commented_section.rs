@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use crate::Mistake;
-use crate::document::{SECTIONS, decode, has_content};
+use crate::document::{SECTIONS, has_content};
+use crate::encoding::decode_lossy;
 
 /// Replaces the remedy of each of `mistakes` that stands below a commented-out section header in the file `bytes`.
 pub(super) fn advise<'a>(bytes: &[u8], mistakes: impl Iterator<Item = &'a mut Mistake>) {
@@ -13,7 +14,7 @@ pub(super) fn advise<'a>(bytes: &[u8], mistakes: impl Iterator<Item = &'a mut Mi
     }
 
     // Maps the first line of each block to the name of its commented-out section, or to `None` for any other block.
-    let (text, _) = decode(bytes);
+    let (text, _) = decode_lossy(bytes);
     let mut starts = BTreeMap::new();
     for (line, number) in text.lines().zip(1..) {
         let name = line.strip_prefix('#').and_then(|rest| rest.trim_end().strip_suffix(':'));

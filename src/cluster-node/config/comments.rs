@@ -4,14 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use zeroize::Zeroizing;
 
-use crate::document::{decode, has_content};
+use crate::document::has_content;
+use crate::encoding::decode_lossy;
 use crate::tree;
 
 /// Returns `new` with the comments of `old` that it lacks. Each comment is put above the key that it stood above or
 /// beside. If that key is gone, the comment is put at the end.
 pub fn keep(old: &[u8], new: &[u8]) -> Zeroizing<Vec<u8>> {
-    let (old, _) = decode(old);
-    let (text, _) = decode(new);
+    let (old, _) = decode_lossy(old);
+    let (text, _) = decode_lossy(new);
     let present: BTreeSet<&str> = text.lines().filter_map(comment_of).collect();
     let new_paths = key_paths(&text);
 

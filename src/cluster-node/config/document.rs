@@ -1,7 +1,6 @@
 //! Turns the bytes of node.yaml into a tree with line numbers. After a syntax error only the top-level section that
 //! contains it is lost.
 
-use std::borrow::Cow;
 use std::fmt::{self, Formatter};
 
 use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
@@ -9,8 +8,9 @@ use serde_json::Value;
 use serde_saphyr::{DuplicateKeyPolicy, Error, NonFiniteFloatPolicy, Spanned};
 use zeroize::Zeroizing;
 
+use crate::encoding::decode_lossy;
 use crate::{Invalid, Mistake, ssh_keys};
-use base::text::{self, Encoding};
+use base::text;
 
 /// Maximum number of top-level keys of a file with a syntax error. The file is parsed once for each.
 const MAX_RECOVERED_SECTIONS: usize = 40;
@@ -85,7 +85,7 @@ pub(super) struct Document {
 
 impl Document {
     pub fn parse(bytes: &[u8]) -> Document {
-        let (decoded, is_lossy) = decode(bytes);
+        let (decoded, is_lossy) = decode_lossy(bytes);
         let text = ssh_keys::escape_backslashes(&decoded);
         let mut document = match tree(&text) {
             Ok(root) => Document { root, unreadable: Vec::new(), mistakes: Vec::new() },
@@ -112,7 +112,9 @@ impl Document {
         let empty = || Node { line: 1, kind: Kind::Null };
         let mut document = Document { root: empty(), unreadable: Vec::new(), mistakes: Vec::new() };
         let chunks = chunks(text);
-        if chunks.len() > MAX_RECOVERED_SECTIONS {
+        // In UTF-16 without a byte order mark, zero bytes hide the name of every section.
+        let hides_sections = text.contains('\0') && text.lines().all(|line| section_of(line).is_none());
+        if hides_sections || chunks.len() > MAX_RECOVERED_SECTIONS {
             document.unreadable = SECTIONS.to_vec();
             document.mistakes.push(syntax_mistake(text, "", error, 1, usize::MAX));
             return document;
@@ -167,21 +169,6 @@ impl Document {
         }
         document
     }
-}
-
-/// Decodes a file. Also returns whether it has bytes that are not UTF-8, which become U+FFFD.
-pub(super) fn decode(bytes: &[u8]) -> (Zeroizing<String>, bool) {
-    if let Ok(text) = text::decode(bytes) {
-        return (Zeroizing::new(text.into_owned()), false);
-    }
-    let bom_length = match text::encoding(bytes) {
-        (Encoding::Utf8, length) => length,
-        _ => 0,
-    };
-    let without_bom = bytes.get(bom_length..).unwrap_or_default();
-    let lossy = Zeroizing::new(String::from_utf8_lossy(without_bom).into_owned());
-    let decoded = text::decode(lossy.as_bytes()).map(Cow::into_owned).unwrap_or_default();
-    (Zeroizing::new(decoded), true)
 }
 
 pub(super) fn has_content(line: &str) -> bool {
@@ -271,7 +258,7 @@ fn tree(text: &str) -> Result<Node, Error> {
 
 /// Parses a file as cloud-init does: the last of two equal keys counts, and a value may be `!!binary`.
 pub(super) fn lenient_tree(bytes: &[u8]) -> Option<Node> {
-    let text = ssh_keys::escape_backslashes(&decode(bytes).0);
+    let text = ssh_keys::escape_backslashes(&decode_lossy(bytes).0);
     let options = serde_saphyr::options! {
         non_finite_float_policy: NonFiniteFloatPolicy::PassThrough,
         duplicate_keys: DuplicateKeyPolicy::LastWins,

@@ -16,6 +16,7 @@ pub mod comments;
 pub mod common_values;
 pub mod disks;
 mod document;
+pub mod encoding;
 pub mod environment;
 pub mod firewall;
 pub mod inherited;
@@ -81,7 +82,7 @@ pub struct NodeYaml {
 }
 
 impl NodeYaml {
-    /// Parses the content of a file, in UTF-8 or UTF-16.
+    /// Parses the content of a file, in UTF-8 or in UTF-16 with a byte order mark.
     pub fn parse(bytes: &[u8]) -> NodeYaml {
         let Document { root, unreadable, mistakes: syntax_mistakes } = Document::parse(bytes);
         let mut reader = Reader::new(syntax_mistakes.clone());
@@ -424,6 +425,27 @@ mod tests {
 
         let file = latin1("cluster:\n  name: Küche\n".to_owned());
         let expected = "line 2: cluster: a value has a byte of another encoding; save the file as UTF-8";
+        assert_eq!(joined(&file.mistakes), expected);
+    }
+
+    #[test]
+    fn utf16_without_a_mark_is_one_mistake_and_no_section_counts_as_absent() {
+        let text = "#ä\nfirewall:\n  enabled: true\nlogin: {}\n";
+        for order in [u16::to_le_bytes, u16::to_be_bytes] {
+            let file = NodeYaml::parse(&text.encode_utf16().flat_map(order).collect::<Vec<u8>>());
+            let message = joined(&file.mistakes);
+
+            assert_eq!(file.mistakes.len(), 1, "{message}");
+            assert!(message.ends_with("without a byte order mark does: save the file as UTF-8"), "{message}");
+            assert!(file.firewall == crate::firewall::Firewall::unreadable());
+        }
+    }
+
+    #[test]
+    fn invalid_utf16_changes_no_password() {
+        let units = "\u{feff}backup:\n  password: a".encode_utf16().chain([0xd800]);
+        let file = NodeYaml::parse(&units.flat_map(u16::to_le_bytes).collect::<Vec<u8>>());
+        let expected = "line 2: backup: a value has a byte of another encoding; save the file as UTF-8";
         assert_eq!(joined(&file.mistakes), expected);
     }
 

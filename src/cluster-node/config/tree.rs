@@ -2,7 +2,8 @@
 
 use serde_json::{Map, Value};
 
-use crate::document::{Document, Kind, Node, chunks, decode, has_content, lenient_tree, section_of};
+use crate::document::{Document, Kind, Node, chunks, has_content, lenient_tree, section_of};
+use crate::encoding::decode_lossy;
 use crate::{Mistake, joined};
 
 /// Parses a file. A number or a boolean that is not spelt as in JSON stays text, so a name such as `007` survives.
@@ -68,7 +69,7 @@ pub fn edit(bytes: &[u8], change: impl FnOnce(&mut Map<String, Value>)) -> base:
     let options = || serde_saphyr::ser_options! { prefer_block_scalars: false };
     let write = |value: &Value| serde_saphyr::to_string_with_options(value, options()).map_err(base::Error::new);
 
-    let (old, _) = decode(bytes);
+    let (old, _) = decode_lossy(bytes);
     let mut parts: Vec<String> = chunks(&old).into_iter().map(|chunk| chunk.to_owned()).collect();
     let removed = before.keys().filter(|name| !after.contains_key(*name));
     let changed = after.keys().filter(|name| before.get(*name) != after.get(*name));

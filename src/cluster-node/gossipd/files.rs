@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use serde::de::DeserializeOwned;
 use zeroize::Zeroizing;
 
-use base::text;
+use base::text::{self, NotText};
 use gossip::Name;
 use gossip::serf::SnapshotWrite;
 use gossip::wire::tags::Tags;
@@ -60,9 +60,16 @@ pub fn keyring(keys: &[Zeroizing<String>]) -> Zeroizing<String> {
     text
 }
 
+/// Decodes UTF-16 after its byte order mark, and else UTF-8.
+fn decode(bytes: &[u8]) -> base::Result<Zeroizing<String>> {
+    let (text, _, is_lossy) = encoding_rs::UTF_8.decode(bytes);
+    let text = Zeroizing::new(text.into_owned());
+    if is_lossy { Err(base::Error::new(NotText::in_lossy(&text))) } else { Ok(text) }
+}
+
 /// Parses a keyring file. The primary key comes first. The error does not quote the text, which may be a key.
 pub fn keys(text: &[u8]) -> base::Result<Vec<Zeroizing<String>>> {
-    let text = Zeroizing::new(text::decode(text).map_err(base::Error::new)?.into_owned());
+    let text = decode(text)?;
     serde_json::from_str(&text).map_err(|error| {
         let advice = text::advice(&text, error.line());
         format!("line {}, column {}: not a list of keys in base64{advice}", error.line(), error.column()).into()
@@ -74,7 +81,7 @@ pub fn tags(text: &[u8]) -> base::Result<BTreeMap<String, String>> {
 }
 
 pub fn json<T: DeserializeOwned>(bytes: &[u8]) -> base::Result<T> {
-    let text = Zeroizing::new(text::decode(bytes).map_err(base::Error::new)?.into_owned());
+    let text = decode(bytes)?;
     serde_json::from_str(&text).map_err(|error| format!("{error}{}", text::advice(&text, error.line())).into())
 }
 

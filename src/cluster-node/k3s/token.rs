@@ -46,7 +46,8 @@ pub(super) fn in_file(paths: &Paths, config: &Config) -> Result<Option<Token>, F
     let Some(text) = files::read(&target).map_err(failed)? else { return Err(failed(ErrorKind::NotFound.into())) };
 
     Token::parse(&text).map(Some).map_err(|cause| {
-        Failure::configuration(format!("unable to use {} (k3s.token_file): {cause}; {}", path.display(), remedy()))
+        let remedy = format!("{}{}", remedy(), base::text::advice(&text, 1));
+        Failure::configuration(format!("unable to use {} (k3s.token_file): {cause}; {remedy}", path.display()))
     })
 }
 

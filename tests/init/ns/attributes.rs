@@ -167,7 +167,8 @@ fn an_environment_file_may_have_a_mebibyte_and_be_in_utf_16() {
     assert!(text.len() < 1 << 20, "{}", text.len());
     assert!(text.len() > 1_000_000, "{}", text.len());
 
-    let to_utf_16 = |text: &str| text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>();
+    let to_utf_16 =
+        |text: &str| format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>();
     // UTF-16 needs more bytes, so that file gets only the second half of the lines.
     let half = text.split_inclusive('\n').skip(count).collect::<String>();
 

@@ -222,7 +222,7 @@ fn check_without_a_table() {
     assert_eq!(
         err,
         format!(
-            "initctl: error: unable to read {path}: line 1 is not UTF-8 text (byte 0xFF is of another encoding); save the file as UTF-8; nothing was checked\n"
+            "initctl: error: unable to read {path}: line 1 is neither UTF-8 nor UTF-16 with a byte order mark; save the file as UTF-8; nothing was checked\n"
         )
     );
 }
@@ -314,7 +314,7 @@ fn check_reads_the_files_of_the_environment() {
         ("export B='it'\\''s' # good", None),
         ("export", Some("line 2 is not NAME=VALUE")),
         ("B=\"", Some("the quote in line 2 is not closed")),
-        ("B=\0", Some("line 2 has a zero byte")),
+        ("B=\0", Some("line 2 has a zero byte or invalid UTF-16: save the file as UTF-8")),
         ("\u{201c}B\u{201d}=1", Some("line 2 is not NAME=VALUE; it has typographic quotes: write \" in their place")),
         (
             &format!("B={}", "x".repeat(1 << 19)),

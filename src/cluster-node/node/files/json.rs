@@ -15,7 +15,7 @@ use zeroize::Zeroizing;
 use crate::Paths;
 use crate::files::{self, Location};
 use base::logging::reason;
-use base::text;
+use config::encoding;
 use findings::{Finding, Kind};
 
 /// Describes the file that stores a `T`: its path, mode and format.
@@ -78,7 +78,7 @@ impl<T: DeserializeOwned + Serialize> JsonFile<T> {
         let Some(bytes) = files::read_shared(&self.path(paths))?.map(Zeroizing::new) else { return Ok(None) };
         let invalid = |cause: &str| io::Error::new(ErrorKind::InvalidData, cause);
 
-        let text = text::decode(&bytes).map_err(|_| invalid("it is not text"))?;
+        let text = encoding::decode(&bytes).map_err(|_| invalid("it is not text"))?;
         let value = serde_json::from_str(&text).map_err(|error| {
             if error.is_eof() {
                 invalid("it ends too early")

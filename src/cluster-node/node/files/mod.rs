@@ -16,7 +16,7 @@ use std::time::Duration;
 use zeroize::Zeroizing;
 
 use base::logging::reason;
-use base::text;
+use config::encoding;
 use sys::file::rename;
 
 /// Size limit for the agent's own files.
@@ -42,8 +42,7 @@ pub enum Location {
 /// Reads a file as text; `None` if it does not exist. Does not follow a symbolic link in the last path component.
 pub fn read(path: &Path) -> io::Result<Option<Zeroizing<String>>> {
     let Some(bytes) = read_bytes(path)? else { return Ok(None) };
-    let text = text::decode(&bytes).map_err(|foreign| io::Error::new(ErrorKind::InvalidData, foreign))?;
-    Ok(Some(Zeroizing::new(text.into_owned())))
+    encoding::decode(&bytes).map(Some).map_err(|foreign| io::Error::new(ErrorKind::InvalidData, foreign))
 }
 
 /// Like [`read`], for a file in any encoding.

@@ -6,7 +6,6 @@ use serde_json::Value;
 use sha2::{Digest, Sha256};
 
 use super::repair::Machine;
-use base::text::{self, Encoding};
 use config::install::Permission;
 use config::{NodeYaml, tree};
 
@@ -70,8 +69,10 @@ pub fn without_erase(content: &[u8]) -> base::Result<Option<Vec<u8>>> {
         return Ok(None);
     }
 
-    let (encoding, _) = text::encoding(content);
-    let [old, new] = [Permission::Erase, Permission::IfEmpty].map(|it| encoded(it.word(), encoding));
+    // In UTF-16 of either byte order, a zero byte stands between the letters of a word.
+    let gap = if content.contains(&0) { "\0" } else { "" };
+    let spelt = |word: &str| word.chars().map(String::from).collect::<Vec<_>>().join(gap).into_bytes();
+    let [old, new] = [Permission::Erase, Permission::IfEmpty].map(|it| spelt(it.word()));
 
     // Tries each occurrence of the word, since it may also be in a comment, or in another value.
     let is_right =
@@ -94,14 +95,6 @@ fn replaced_at(content: &[u8], offset: usize, old: &[u8], new: &[u8]) -> Option<
     Some([before, new, after].concat())
 }
 
-fn encoded(word: &str, encoding: Encoding) -> Vec<u8> {
-    match encoding {
-        Encoding::Utf8 => word.into(),
-        Encoding::Utf16Little => word.encode_utf16().flat_map(u16::to_le_bytes).collect(),
-        Encoding::Utf16Big => word.encode_utf16().flat_map(u16::to_be_bytes).collect(),
-    }
-}
-
 /// The values of a file, without `install`; `None` if it has a syntax error.
 fn settings(content: &[u8]) -> Option<Value> {
     let mut file = tree::parse(content).ok()?;
@@ -111,10 +104,15 @@ fn settings(content: &[u8]) -> Option<Value> {
 
 #[cfg(test)]
 mod tests {
-    use super::{
-        Encoding, Machine, NodeYaml, Permission, Record, accepts_correction, encoded, settings, without_erase,
-    };
+    use super::{Machine, NodeYaml, Permission, Record, accepts_correction, settings, without_erase};
     use kit::node_yaml::{OTHER_KEY, file};
+
+    /// `text` in UTF-8, and in both orders of UTF-16.
+    fn encoded(text: &str) -> [Vec<u8>; 3] {
+        let marked = format!("\u{feff}{}", text.trim_start_matches('\u{feff}'));
+        let utf16 = |order: fn(u16) -> [u8; 2]| marked.encode_utf16().flat_map(order).collect();
+        [text.into(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)]
+    }
 
     #[test]
     fn only_the_value_of_install_is_replaced_in_any_encoding() {
@@ -125,9 +123,9 @@ mod tests {
             "# erase\rinstall:\r  WORD\r",
             "roles: {\ninstall: WORD\n",
         ] {
-            for encoding in [Encoding::Utf8, Encoding::Utf16Little, Encoding::Utf16Big] {
-                let [old, new] = ["erase", "if-empty"].map(|word| encoded(&text.replace("WORD", word), encoding));
-                assert_eq!(without_erase(&old), Ok(Some(new.clone())), "{text} in {encoding:?}");
+            let [old, new] = ["erase", "if-empty"].map(|word| encoded(&text.replace("WORD", word)));
+            for (old, new) in old.into_iter().zip(new) {
+                assert_eq!(without_erase(&old), Ok(Some(new.clone())), "{text} as {old:?}");
                 assert_eq!(without_erase(&new), Ok(None));
             }
         }
@@ -150,7 +148,7 @@ mod tests {
         let record = Record::new("a".to_owned(), &file("gpu: true\ninstall: if-empty"));
         let saved_anew = String::from_utf8(file("# next\ninstall: erase\ngpu: true")).unwrap().replace('\n', "\r\n");
 
-        assert!(!record.is_outdated(&encoded(&saved_anew, Encoding::Utf16Little)));
+        assert!(!record.is_outdated(&encoded(&saved_anew)[1]));
         assert!(record.is_outdated(&file("gpu: false\ninstall: if-empty")));
         assert!(record.is_outdated(&file("gpu: true\ninstall: if-empty\nroles: {")));
     }

@@ -29,7 +29,7 @@ pub struct Listing {
 pub fn parse_index(bytes: &[u8]) -> base::Result<Vec<Listing>> {
     let invalid =
         |line: usize| Error::from(format!("line {line} of {INDEX_NAME} is not valid; copy that file from the release"));
-    let text = base::text::decode(bytes).map_err(|error| invalid(error.line))?;
+    let text = config::encoding::decode(bytes).map_err(|error| invalid(error.line))?;
     let mut lines = (1..).zip(text.lines());
     if lines.next().map(|(_, line)| line.trim()) != Some(FORMAT_LINE) {
         return Err(invalid(1));

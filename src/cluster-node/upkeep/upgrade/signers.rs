@@ -37,9 +37,9 @@ impl TrustedKeys {
             } else if line.starts_with('-') && line.contains("PRIVATE KEY") {
                 bail!("line {number} begins a private key, which must not be on a machine");
             } else if !is_frame && !line.starts_with('#') {
-                trusted.keys.push(
-                    key(line).ok_or(format!("line {number} is no public Ed25519 key in PEM, and no public SSH key"))?,
-                );
+                let advice = base::text::advice(line, 1);
+                let invalid = format!("line {number} is no public Ed25519 key in PEM, and no public SSH key{advice}");
+                trusted.keys.push(key(line).ok_or(invalid)?);
             }
         }
         Ok(trusted)

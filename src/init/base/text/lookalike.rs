@@ -19,6 +19,7 @@ pub fn lookalike(text: &str) -> Option<&'static str> {
         '\u{ff01}' | '\u{ff03}'..='\u{ff06}' | '\u{ff08}'..='\u{ff5e}' => {
             Some("it has full-width letters: write plain ones")
         }
+        '\0' => Some("it has a zero byte, as UTF-16 without a byte order mark does: save the file as UTF-8"),
         _ => None,
     })
 }

@@ -2,7 +2,7 @@
 //! and exec do not allocate.
 
 mod digits;
-pub mod encoding;
+mod encoding;
 mod fnv;
 mod hex;
 pub mod lookalike;
@@ -11,7 +11,7 @@ pub mod placeholder;
 pub mod printable;
 
 pub use digits::number;
-pub use encoding::{Encoding, InvalidUtf8, decode, encoding, in_place, utf16};
+pub use encoding::{NotText, decode, in_place, with_line_feeds};
 pub use fnv::hash;
 pub use hex::{format_mac, from_hex, to_hex};
 pub use lookalike::{advice, lookalike};

@@ -77,10 +77,6 @@ fn validate(mut bytes: Vec<u8>) -> Findings {
         return found;
     }
 
-    if let Err(foreign) = text::decode(&bytes) {
-        found.warnings.push(foreign.to_string());
-    }
-
     bytes.push(0);
     // `in_place` converts the text to UTF-8, and asks for a second buffer if it needs more room.
     let mut more = Vec::new();
@@ -91,6 +87,10 @@ fn validate(mut bytes: Vec<u8>) -> Findings {
     });
 
     let written = String::from_utf8_lossy(text).into_owned();
+    if str::from_utf8(text).is_err() {
+        found.warnings.push(text::NotText::in_lossy(&written).to_string());
+    }
+
     let lines: Vec<&str> = written.split('\n').collect();
     for read in Assignments::new(text) {
         match read {
@@ -112,7 +112,9 @@ fn validate(mut bytes: Vec<u8>) -> Findings {
             }
             Err(mistake) => {
                 let line = lines.get((mistake.line as usize).saturating_sub(1)).copied().unwrap_or_default();
-                let advice = text::lookalike(line).map(|advice| format!("; {advice}")).unwrap_or_default();
+                // The mistake names a zero byte itself.
+                let advice =
+                    text::lookalike(&line.replace('\0', "")).map(|advice| format!("; {advice}")).unwrap_or_default();
                 found.mistakes.push(format!("{mistake}{advice}"));
             }
         }

@@ -123,7 +123,7 @@ impl fmt::Display for ParseError {
                     "the quote in line {line} is closed in a later line, with text behind it: is its own end missing?"
                 )
             }
-            ErrorKind::NulByte => write!(out, "line {line} has a zero byte"),
+            ErrorKind::NulByte => write!(out, "line {line} has a zero byte or invalid UTF-16: save the file as UTF-8"),
             ErrorKind::LineContinuation => {
                 write!(out, "line {line} ends in \\: write the value on one line, or remove it")
             }
@@ -165,6 +165,9 @@ impl<'a> Iterator for Assignments<'a> {
             self.rest = rest;
 
             if let Err(cause) = read {
+                // UTF-16 without a byte order mark fails at the name already.
+                let has_nul = statement_text.get(..end).is_some_and(|text| text.contains(&0));
+                let cause = if has_nul { ErrorKind::NulByte } else { cause };
                 return Some(Err(ParseError { line, cause }));
             }
             if is_set {

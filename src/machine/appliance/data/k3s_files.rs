@@ -3,7 +3,8 @@
 //! other files stay.
 #![expect(clippy::result_large_err, reason = "the error is a finding, and rare")]
 
-use base::text::{self, printable};
+use base::text::printable;
+use config::encoding::decode;
 use findings::{Finding, Kind, Severity, key_of};
 
 /// The directory of the copies of `registries.yaml` and `certs`. It is in memory, because they have passwords.
@@ -58,7 +59,7 @@ fn unused_file(path: &str, remedy: &str) -> Finding {
 
 /// The problem of a `registries.yaml` that is no YAML. It quotes nothing, since the file has passwords.
 pub fn registries_mistake(content: &[u8]) -> Option<Finding> {
-    let place = match text::decode(content).map(|text| serde_saphyr::from_str::<serde::de::IgnoredAny>(&text)) {
+    let place = match decode(content).map(|text| serde_saphyr::from_str::<serde::de::IgnoredAny>(&text)) {
         Ok(Ok(_)) => return None,
         Ok(Err(error)) => error.without_snippet().location().map(|at| format!(" near line {}", at.line())),
         Err(_) => None,

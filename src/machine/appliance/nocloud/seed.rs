@@ -28,15 +28,16 @@ const CLOUD_CONFIG_KEYS: [&str; 13] = [
     "users",
 ];
 /// How the other formats of user data begin: scripts, includes, templates, MIME and gzip.
-const OTHER_FORMATS: [&[u8]; 8] = [
-    b"#!",
-    b"#include",
-    b"#cloud-boothook",
-    b"#cloud-config-",
-    b"## template:",
-    b"Content-Type:",
-    b"MIME-Version:",
-    b"\x1f\x8b",
+const OTHER_FORMATS: [&str; 8] = [
+    "#!",
+    "#include",
+    "#cloud-boothook",
+    "#cloud-config-",
+    "## template:",
+    "Content-Type:",
+    "MIME-Version:",
+    // gzip begins with 1F 8B, and 8B is not UTF-8.
+    "\x1f\u{fffd}",
 ];
 
 /// The files of a volume. A missing one is empty.
@@ -75,16 +76,15 @@ enum Data<'a> {
 
 impl<'a> Data<'a> {
     fn parse(bytes: &'a [u8]) -> base::Result<Data<'a>> {
-        let decoded = base::text::decode(bytes);
-        let start = decoded.as_ref().map_or(bytes, |text| text.as_bytes());
-        let start = start.strip_prefix("\u{feff}".as_bytes()).unwrap_or(start).trim_ascii_start();
+        let (text, _) = config::encoding::decode_lossy(bytes);
+        let start = text.trim_ascii_start();
         if OTHER_FORMATS.iter().any(|format| start.starts_with(format)) {
             base::bail!("it is a script, an archive or a template; write a node.yaml or #cloud-config");
         }
 
         let tree = parse(bytes)?;
         // Some tools put the line `#cloud-config` before any user data, even before a node.yaml.
-        let is_cloud_config = start.starts_with(b"#cloud-config") && tree.get("cluster").is_none();
+        let is_cloud_config = start.starts_with("#cloud-config") && tree.get("cluster").is_none();
         if tree.is_null() || is_cloud_config {
             return Ok(Data::CloudConfig(tree));
         }

@@ -174,7 +174,9 @@ fn configuration(paths: &Paths, effective: Option<&Config>, redactor: &mut Redac
 /// Parses a node.yaml, and has `redactor` learn the secrets in its text.
 fn read_node_yaml(path: &Path, redactor: &mut Redactor) -> Config {
     let bytes = files::read_bytes(path).ok().flatten().unwrap_or_default();
-    redactor.add_assignments(&text::decode(&bytes).unwrap_or_default());
+    // A file that is refused has secrets too, and in UTF-16 without a byte order mark they are full of zero bytes.
+    let (text, _) = config::encoding::decode_lossy(&bytes);
+    redactor.add_assignments(&text.replace('\0', ""));
     NodeYaml::parse(&bytes).config
 }
 

@@ -85,7 +85,7 @@ impl Draft {
             );
         }
 
-        let file = String::from_utf8_lossy(content).into_owned();
+        let file = config::encoding::decode_lossy(content).0.to_string();
         let merged = Layer::new(&file)
             .below(state.confirmed())
             .map_err(|mistakes| format!("with this machine's node.yaml: {}", joined(&mistakes)))?;
