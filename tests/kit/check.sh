@@ -34,6 +34,7 @@ check() {
     # shellcheck disable=SC2053 # CHECKS is a glob pattern
     [[ $name == ${CHECKS:-*} ]] || return 0
     report_mistakes script || failed_midway=$((failed_midway + 1))
+    [ $# != 0 ] || echo 'the check has no command' >>"$mistakes"
     why=''
     : >"$checks/timeouts"
     : >"$failed_lines"

@@ -20,26 +20,26 @@ command_not_found_handle() {
 #
 # The words are expanded here, so the locals have names that no test uses.
 note_unknown_program() {
-    local - _place=$1 _rest="$BASH_COMMAND " _word _program _lookup=-t
+    local - _place=$1 _rest="$BASH_COMMAND " _word _program _caller=shell
     local -a _expanded
     set +o nounset
     shift
 
-    while _word=${_rest%% *} _rest=${_rest#* } && is_plain_word "$_word"; do
+    while take_plain_word; do
         case $_word in
-        PATH=* | PATH+=*) return 0 ;;
+        PATH=*) return 0 ;;
         [A-Za-z_]*=*) continue ;;
         *=*) return 0 ;;
         esac
 
         eval "_expanded=($_word)"
         for _program in "${_expanded[@]}"; do
-            case $_lookup:$_program in
-            *:env | *:exec | *:nice | *:nohup | *:setsid | *:timeout) _lookup=-P ;;
-            -P:[0-9]*) ;;
-            -P:-* | -P:*=*) return 0 ;;
+            case $_caller:$_program in
+            shell:. | shell:source | shell:trap) _caller=$_program ;;
+            *:env | *:exec | *:nice | *:nohup | *:setsid | *:timeout) _caller=wrapper ;;
+            wrapper:[0-9]*) ;;
             *)
-                type "$_lookup" -- "$_program" >/dev/null || echo "$_place: there is no command $_program" >>"$mistakes"
+                may_call "$_caller" "$_program" || echo "$_place: there is no command $_program" >>"$mistakes"
                 return 0
                 ;;
             esac
@@ -47,11 +47,32 @@ note_unknown_program() {
     done
 }
 
-# `is_plain_word TEXT` succeeds if TEXT is a whole word, and a second expansion of it has no effect.
-is_plain_word() {
-    [[ -n $1 && $1 != *[!]A-Za-z0-9_./,:@%#*\"\$={}[-]* ]] || return 1
-    local quotes=${1//[!\"]/} opening=${1//[!\{\[]/} closing=${1//[!\}\]]/}
-    [[ $((${#quotes} % 2)) = 0 && ${#opening} = "${#closing}" ]]
+# `may_call CALLER WORD` fails if CALLER would not find the command WORD.
+may_call() {
+    local first=${2%%[ ;]*}
+    case $1 in
+    shell) type -t -- "$2" >/dev/null ;;
+    # An option or a variable may change the search.
+    wrapper) [[ $2 == -* || $2 == *=* ]] || type -P -- "$2" >/dev/null ;;
+    # Inside of a trap, bash does not tell which command runs.
+    trap) [[ $first != */* || $first == *[\$\"\'=]* || -x $first ]] ;;
+    *) [[ $2 != */* || -e $2 ]] ;;
+    esac
+}
+
+# Moves the first word of $_rest to $_word. It fails unless a second expansion of that word has no effect.
+take_plain_word() {
+    local quotes opening closing
+    _word=''
+    while [ -n "$_rest" ]; do
+        _word+=${_word:+ }${_rest%% *} _rest=${_rest#* }
+        [[ -n $_word && $_word != *[!]A-Za-z0-9_./,:\;@%#*\"\'\$={}\ [-]* ]] || return 1
+
+        quotes=${_word//[!\"\']/} opening=${_word//[!\{\[]/} closing=${_word//[!\}\]]/}
+        [[ $quotes != *\"\'* && $quotes != *\'\"* && ${#opening} = "${#closing}" ]] || return 1
+        [ $((${#quotes} % 2)) = 1 ] || return 0
+    done
+    return 1
 }
 
 note_idle_negations() {

@@ -195,10 +195,10 @@ function expansion() {
     return 1
 }
 
-# An assignment has the status of its substitution.
+# Only an assignment has the status of its substitution, and that can be negated as a whole.
 function substitution() {
     advance()
-    list()
+    report(list())
 }
 
 function nested(opening, closing, depth,    character) {

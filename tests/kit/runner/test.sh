@@ -309,8 +309,8 @@ fails_for() {
 unknown_commands() {
     local form name
     for form in '! @ || return' 'if @; then false; fi' '(@) || true' '@ | cat || true' '[ -z "$(@ 2>/dev/null)" ]' \
-        'cat <(@)' '@ &' 'within 600 @ || true' 'A=b @ || true' '! timeout 5 env A=b @'; do
-        for name in typo '"$checks"/typo'; do
+        'cat <(@)' '@ &' 'within 600 @ || true' 'A="b c" @ || true' '! timeout 5 env A=b @'; do
+        for name in typo '"$checks"/typo' "'./ty po'"; do
             fails_for 'there is no command' 'subject() {' "${form/@/"$name"}" '}' 'check name subject'
         done
     done
@@ -319,6 +319,9 @@ unknown_commands() {
     fails_for 'script.sh:2: there is no command ./typo' './typo' 'check one true'
     fails_for 'there is no command within' 'check one true' 'timeout 5 within 1 true || true'
     fails_for 'there is no command typo' 'subject() (trap typo EXIT; true)' 'check name subject'
+    fails_for 'there is no command ./typo' 'subject() (trap "./typo; true" EXIT)' 'check name subject'
+    fails_for 'there is no command ./typo' '. ./typo' 'check one true'
+    fails_for 'not ok one: the check has no command' 'check one'
     fails_for 'not ok cleanup' 'trap "typo; true" EXIT' 'check one true'
     fails_for 'not ok cleanup' 'clean() { ./typo; true; }' 'trap clean EXIT' 'check one true'
 }
@@ -346,7 +349,7 @@ negations() {
     for body in '! a; b' '! a | b; c' '! { a; b; }; c' '! (a); b' 'a && ! b; c' '! a || true' '! a & b' $'! a \\\n b |\n c\n d' \
         'for x in y; do ! a; done' 'while a; do ! b; done' 'if a; then ! b; else c; fi; d' 'if ! a; b; then c; fi' \
         'case a in (b | c) ! d ;; esac; e' '{ ! a; } >b; c' '(! a); b' 'g() { ! a; b; }' 'function g { ! a; b; }' \
-        'x="$(! a; b)"' $'cat <<END\n"\nEND\n! a; b' $'x=(a # it\'s\n b); ! a; b' '! a; return 0'; do
+        'x="$(! a; b)"' 'echo "$(! a)"' $'cat <<END\n"\nEND\n! a; b' $'x=(a # it\'s\n b); ! a; b' '! a; return 0'; do
         has_negations 1 "f() { $body"$'\n}'
     done
     for body in '! a' '! a || return' '! a && b; c' 'if ! a; then b; fi; c' 'until ! a; do b; done' 'if a; then ! b; fi' \
