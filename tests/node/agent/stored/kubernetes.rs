@@ -27,8 +27,16 @@ fn the_data_of_k3s_keeps_its_version_and_its_options() {
         let setup = read_whole(&stored::K3S_SETUP, &release.paths_in("k3s"));
 
         assert_eq!(setup.version, Some(Version { minor: 34, patch: 2, revision: 1 }), "{release:?}");
-        assert!(setup.secrets_encryption, "{release:?}");
+        assert_eq!(setup.secrets_encryption, release.0 != "0.4.1", "{release:?}");
     }
+}
+
+/// `tests/node/k3s/transition.rs` migrates these files.
+#[test]
+fn the_seal_is_a_copy_of_kubelets_certificate() {
+    let read = |file: &str| Release("0.4.1").text(&format!("k3s{file}"));
+
+    assert_eq!(read("/var/lib/rancher/k3s/clusteros-setup.seal"), read(k3s_policy::rename::KUBELET_CERTIFICATE));
 }
 
 #[test]
@@ -87,7 +95,7 @@ fn the_token_that_an_expelled_node_knows_is_reported() {
 #[test]
 fn a_killed_pod_is_reported() {
     for release in Release::since("0.3.0") {
-        let paths = release.paths_in("k3s");
+        let paths = release.paths_in(if release.0 == "0.4.1" { "from-source" } else { "k3s" });
         let killed = json_at(&stored::KILLED_PODS.path(&paths))["stops"][0]["at"].as_u64().expect("a time");
 
         let record = read_whole(&stored::KILLED_PODS, &paths);

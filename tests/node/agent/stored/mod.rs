@@ -17,7 +17,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-const RELEASES: [&str; 6] = ["0.1.0a", "0.1.0b", "0.1.0c", "0.2.0", "0.3.0", "0.4.0"];
+const RELEASES: [&str; 7] = ["0.1.0a", "0.1.0b", "0.1.0c", "0.2.0", "0.3.0", "0.4.0", "0.4.1"];
 
 /// The directory of a release. It is also the root of a node.
 #[derive(Debug)]
