@@ -15,20 +15,21 @@ pub fn truncated(text: &str, limit: usize) -> String {
     if width(text) <= limit {
         return text.to_owned();
     }
-    let mut short = String::new();
+    // One column is reserved for the ellipsis.
+    let Some(room) = limit.checked_sub(1) else { return String::new() };
+    format!("{}{ELLIPSIS}", split_at_column(text, room).0)
+}
+
+/// Splits `text` after the characters that fit into `columns`.
+pub fn split_at_column(text: &str, columns: usize) -> (&str, &str) {
     let mut used = 0;
-    for character in text.chars() {
-        // One column is reserved for the ellipsis.
-        if used + char_width(character) + 1 > limit {
-            break;
-        }
+    for (at, character) in text.char_indices() {
         used += char_width(character);
-        short.push(character);
+        if used > columns {
+            return text.split_at(at);
+        }
     }
-    if limit > 0 {
-        short.push(ELLIPSIS);
-    }
-    short
+    (text, "")
 }
 
 /// Pads `text` with spaces to `limit` columns.

@@ -156,7 +156,7 @@ fn children(parent: AnyRef<'_>) -> Option<Vec<AnyRef<'_>>> {
 }
 
 /// Parses a time of Kubernetes, such as `2026-01-02T03:04:05Z`.
-pub(crate) fn parse_api_time(text: &str) -> Option<UnixTime> {
+pub fn parse_api_time(text: &str) -> Option<UnixTime> {
     let time: DateTime = text.parse().ok()?;
     Some(UnixTime::EPOCH + time.unix_duration())
 }

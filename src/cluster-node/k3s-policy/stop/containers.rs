@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use libc::SIGTERM;
+use percent_encoding::{CONTROLS, utf8_percent_encode};
 use serde::Deserialize;
 
 use super::bolt::Bucket;
@@ -223,7 +224,8 @@ fn hook(annotations: &BTreeMap<String, String>) -> Option<Hook> {
                 PortName::Name(name) => name.parse().ok().or_else(|| named_port(annotations, &name))?,
             };
 
-            let path = format!("/{}", path.trim_start_matches('/').bytes().map(escape).collect::<String>());
+            // The escapes keep a pod's path from injecting a line break into the HTTP request.
+            let path = format!("/{}", utf8_percent_encode(path.trim_start_matches('/'), CONTROLS)).replace(' ', "%20");
             let headers = http_headers.into_iter().map(|Header { name, value }| (name, base::text::printable(&value)));
             Hook::Http(HttpGet { is_https: scheme == "HTTPS", host, port, path, headers: headers.collect() })
         }
@@ -234,15 +236,6 @@ fn hook(annotations: &BTreeMap<String, String>) -> Option<Hook> {
 fn named_port(annotations: &BTreeMap<String, String>, name: &str) -> Option<u16> {
     let ports: Vec<Port> = serde_json::from_str(annotations.get("io.kubernetes.container.ports")?).ok()?;
     ports.into_iter().find(|port| port.name.as_deref() == Some(name)).map(|port| port.container_port)
-}
-
-/// Percent-encodes a byte that is not visible ASCII. This keeps a pod's path from injecting a line break into the HTTP
-/// request.
-fn escape(byte: u8) -> String {
-    match byte {
-        b'!'..=b'~' => char::from(byte).to_string(),
-        _ => format!("%{byte:02X}"),
-    }
 }
 
 /// Splits a protobuf message into the contents of its first field, which has a length, and the further fields.

@@ -6,6 +6,7 @@ use tz::UtcDateTime;
 
 use base::UnixTime;
 use base::text::number;
+use k3s_policy::renewal::certificates::parse_api_time;
 
 const DAY_SECS: u64 = 86_400;
 
@@ -58,13 +59,7 @@ fn offset_secs(zone: &str) -> Option<u64> {
 }
 
 fn parse(text: &str) -> Option<UnixTime> {
-    let year = number(text.get(..4)?)?;
-    let field = |start: usize| number(text.get(start..start + 2)?);
-    let time = UtcDateTime::new(year, field(5)?, field(8)?, field(11)?, field(14)?, field(17)?, 0).ok()?;
-    let time = UnixTime::from_secs(time.unix_time().try_into().ok()?);
-
-    // Formatting it again rejects wrong separators and a leap second.
-    (format(time) == text).then_some(time)
+    parse_api_time(&format!("{text}Z"))
 }
 
 #[cfg(test)]

@@ -32,14 +32,9 @@ impl FromStr for Version {
         if text.len() > MAX_VERSION_BYTES {
             return Err(invalid);
         }
-        let numbers = text.split(['.', '-']).map(parse_number).collect::<Option<Vec<u64>>>().ok_or(invalid)?;
+        let numbers = text.split(['.', '-']).map(base::text::number).collect::<Option<Vec<u64>>>().ok_or(invalid)?;
         Ok(Version { text: text.to_owned(), numbers })
     }
-}
-
-/// Unlike `str::parse`, this refuses a sign.
-fn parse_number(digits: &str) -> Option<u64> {
-    if digits.bytes().all(|byte| byte.is_ascii_digit()) { digits.parse().ok() } else { None }
 }
 
 impl Version {

@@ -1,7 +1,7 @@
 //! Wraps and colours the lines of the page, and divides the rows of a screen among its sections.
 
 use base::text::printable;
-use render::columns::{padded, width};
+use render::columns::{padded, split_at_column, width};
 
 /// The column at which the text behind a label begins, as in `node-agent status`.
 const TEXT_COLUMN: usize = 11;
@@ -132,18 +132,6 @@ impl Section {
             self.lines.truncate(rows);
         }
     }
-}
-
-/// Splits `text` behind the last character that fits into `columns`.
-fn split_at_column(text: &str, columns: usize) -> (&str, &str) {
-    let mut used = 0;
-    for (at, letter) in text.char_indices() {
-        used += width(letter.encode_utf8(&mut [0; 4]));
-        if used > columns {
-            return text.split_at_checked(at).unwrap_or((text, ""));
-        }
-    }
-    (text, "")
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
