@@ -14,7 +14,6 @@ use zeroize::Zeroizing;
 
 use cluster::reconciler::{Event, socket};
 use cluster::{Member, membership};
-use mesh::expelled;
 use mesh::record::{COMMIT_TAG, FIRST_TAG, SOFTWARE_TAG, TAGS, Tags};
 use node::rpc::{Client, Error};
 use node::state::serf_config::Gossip;
@@ -40,7 +39,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const INHERITED_DETOURS_LIFETIME: Duration = Duration::from_secs(10);
 
 /// The tags that this node may announce besides the [`TAGS`] of its record.
-const FURTHER_TAGS: [&str; 9] = [
+const FURTHER_TAGS: [&str; 8] = [
     FIRST_TAG,
     SOFTWARE_TAG,
     COMMIT_TAG,
@@ -48,7 +47,6 @@ const FURTHER_TAGS: [&str; 9] = [
     k3s_policy::restore::TAG,
     membership::TAG,
     membership::EPHEMERAL_TAG,
-    expelled::TAG,
     mesh::other_addresses::TAG,
 ];
 

@@ -310,6 +310,8 @@ fn a_serf_agent_holds_up_the_new_key_and_the_status_names_it() {
         "{output}"
     );
     assert!(cluster[1].has_finding("may know the key in use"));
+    // The node with `serf agent` refuses the expelled one all the same, and sooner than by the exchanges at rest.
+    wait_until("it has no tunnel to the expelled node", CONVERGENCE, || cluster[2].node.dump().peers.len() == 1);
 
     // Serf's key commands would send the key to the expelled node, which is still a gossip member.
     kit::assert_contains(cluster.refused(1, &["keys", "install", NEW.1]), "could read it on its way");

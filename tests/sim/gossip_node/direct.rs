@@ -71,8 +71,8 @@ fn a_direct_request_reaches_the_client_that_asked_for_it_and_no_other() {
 
 #[test]
 fn a_query_under_the_old_key_is_not_sent_on_after_a_switch() {
-    // Each row: the step of `own-key`, and whether the queued `install-key` still reaches the other node.
-    for (step, is_sent_on) in [("alone", true), ("switch", false)] {
+    // After Serf's own steps, the queued `install-key` does reach the other node.
+    for is_switch in [false, true] {
         let mut world = World::new(1);
         let encrypt = |setup: &mut NodeConfig, byte| {
             setup.keyring = Some(keyring(byte));
@@ -92,10 +92,17 @@ fn a_query_under_the_old_key_is_not_sent_on_after_a_switch() {
         let agent = world.client(0);
 
         request(&mut world, thief, "install-key", &mut [("Key", &key(9))]);
-        request(&mut world, agent, "own-key", &mut [("Key", &key(8)), ("Step", &step)]);
+        if is_switch {
+            request(&mut world, agent, "own-key", &mut [("Key", &key(8)), ("Step", &"switch")]);
+        } else {
+            for command in ["install-key", "use-key"] {
+                let client = world.client(0);
+                request(&mut world, client, command, &mut [("Key", &key(8))]);
+            }
+        }
 
         world.run(Duration::from_secs(3));
         // The other node writes a keyring file only if the thief's query has reached it.
-        assert_eq!(world.hosts[1].keyring.is_some(), is_sent_on, "{step}");
+        assert_eq!(world.hosts[1].keyring.is_some(), !is_switch);
     }
 }

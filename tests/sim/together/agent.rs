@@ -411,9 +411,8 @@ impl Cluster {
                 panic!("node {at} has no reason for {action:?}")
             }
             Action::SubnetFull => panic!("node {at}: there are more addresses than nodes"),
-            // A simulated machine never changes its address, clock or interface while it runs, and none runs version
-            // 0.1.0b.
-            Action::Advertise(_) | Action::WakePeers | Action::ReviveLink | Action::FetchExpelled(_) => {
+            // A simulated machine never changes its address, clock or interface while it runs.
+            Action::Advertise(_) | Action::WakePeers | Action::ReviveLink => {
                 panic!("node {at} has no reason for {action:?}")
             }
         }

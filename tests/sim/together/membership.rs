@@ -48,9 +48,6 @@ impl Cluster {
                 self.call(at, Purpose::SetKey(step), "own-key", &mut [("Key", &key.as_str()), ("Step", &word)]);
             }
             Action::Broadcast(step, key) => self.broadcast(at, Purpose::Broadcast, step, &key),
-            // No simulated node is of version 0.1.0b, so none answers a sealed order, and none sends one.
-            Action::Order(name, _) => return Some(Event::Ordered(name, Err(None))),
-            Action::AnswerOrder(..) => panic!("node {at} has got no order"),
             Action::Join(address) => self.join(at, address.to_string()),
             Action::MarkLeft(name) => {
                 self.call(at, Purpose::Other, "force-leave", &mut [("Node", &name.as_str()), ("Prune", &false)]);

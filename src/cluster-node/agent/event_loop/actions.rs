@@ -91,7 +91,6 @@ impl Agent<'_> {
             Action::Seek(target) => {
                 drop(tokio::spawn(gossip_client::probe_and_join(self.own(), target, self.events.clone())))
             }
-            Action::FetchExpelled(name) => self.membership.fetch_expelled(name),
             Action::ReviveLink => {
                 Interface::revive(&Settings::of(self.node), self.changes.as_ref().and_then(Changes::alias)).await;
             }

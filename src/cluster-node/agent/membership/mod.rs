@@ -4,9 +4,8 @@
 pub mod control;
 pub(crate) mod direct;
 pub(crate) mod key_answer;
-mod legacy_keys;
-mod legacy_queries;
 mod mailbox;
+mod unsigned_keys;
 
 use std::sync::Arc;
 
@@ -45,7 +44,7 @@ pub(super) fn setup(paths: &Paths, node: &Node) -> Result<Setup, Failure> {
     if let Ok(Some(previous)) = previous {
         stored.recall_previous(previous);
     }
-    legacy_keys::recall(paths, node, &primary, &mut stored)?;
+    unsigned_keys::recall(paths, node, &primary, &mut stored)?;
 
     let configured = configured_keys(node);
 
@@ -106,7 +105,6 @@ impl Performer {
     ) -> Performer {
         let mailbox = Mailbox { events, last_ticket: Arc::default(), waiting: Arc::default() };
         tokio::spawn(direct::serve(own.clone(), mailbox.clone(), other_handler));
-        tokio::spawn(legacy_queries::serve(paths.clone(), own.clone(), mailbox.clone()));
         tokio::spawn(control::serve(paths.clone(), own.clone(), mailbox.clone()));
         Performer { paths: paths.clone(), own, mailbox, is_stored: paths.membership().exists() }
     }
@@ -120,14 +118,6 @@ impl Performer {
 
         self.is_stored = false;
         self.paths.previous_membership().exists()
-    }
-
-    /// Fetches the identities that the older node `name` refuses.
-    pub(super) fn fetch_expelled(&self, name: String) {
-        self.spawn(move |own| async move {
-            let expelled = legacy_queries::list(&own, &name).await?;
-            Some(Event::Listed(name, expelled))
-        });
     }
 
     /// Resolves `target`. The state machine then asks that host whether this node's key is superseded.
@@ -150,27 +140,20 @@ impl Performer {
             Action::StoreExpelled(all) => {
                 if let Err(error) = expelled::write(&self.paths, &all) {
                     let path = self.paths.expelled();
-                    warn!("unable to write {}: {error}; only an older version would miss it", path.display());
+                    warn!("unable to write {}: {error}; membership.json has the same expulsions", path.display());
                 }
             }
             Action::Send(ticket, address, bytes) => {
                 self.spawn(move |_| async move { Some(Event::Response(ticket, direct::send(address, &bytes).await)) });
             }
             Action::Resolve(target) => self.resolve(target),
-            Action::Respond(ticket, _) | Action::Reply(ticket, _) | Action::AnswerOrder(ticket, _) => {
-                self.mailbox.answer(ticket, action)
-            }
+            Action::Respond(ticket, _) | Action::Reply(ticket, _) => self.mailbox.answer(ticket, action),
             Action::SetKey(step, key) => {
                 let path = self.paths.keyring();
                 self.spawn(move |own| async move { Some(Event::KeySet(set_key(&own, step, &key, &path).await)) });
             }
             Action::Broadcast(step, key) => {
                 self.spawn(move |own| async move { Some(Event::Broadcast(broadcast(&own, step, &key).await)) })
-            }
-            Action::Order(name, sealed) => {
-                self.spawn(move |own| async move {
-                    Some(Event::Ordered(name.clone(), legacy_queries::order(&own, &name, &sealed).await))
-                });
             }
             Action::Join(address) => {
                 tokio::spawn(gossip_client::join(

@@ -106,13 +106,13 @@ impl Membership {
             Some(Arrival::Invited) => {
                 // The state stays until the file has no line of the former cluster. Otherwise such a line would be
                 // imported after a restart.
-                let mut lines = self.legacy.file.iter().flat_map(Expelled::iter);
+                let mut lines = self.imports.file.iter().flat_map(Expelled::iter);
                 if !lines.all(|line| self.ledger.is_expelled(&line.node_id)) {
                     return;
                 }
                 None
             }
-            Some(Arrival::Undecided { .. }) if self.legacy.imports.is_empty() => None,
+            Some(Arrival::Undecided { .. }) if self.imports.queued.is_empty() => None,
             Some(Arrival::Undecided { familiar }) => {
                 let others = self.ledger.members().filter(|join| join.node != *self.own_id());
                 let unfamiliar: Vec<Join> = others.filter(|join| !familiar.contains(&join.node)).cloned().collect();
@@ -122,7 +122,7 @@ impl Membership {
                 let must_wait = answers.is_empty() || answers.contains(&None);
 
                 if has_inviter {
-                    self.legacy.imports.retain(|import| import.source.is_some());
+                    self.imports.queued.clear();
                     let text = "this node has joined an existing cluster, whose expulsions replace its own";
                     self.log(Level::Info, text.to_owned());
                     Some(Arrival::Invited)
@@ -141,7 +141,7 @@ impl Membership {
     /// Whether this unfamiliar member shows that another cluster has invited this node; `None` while it is being asked.
     /// `knows_founder`: a founder was a member of this node's former cluster.
     fn poll_inviter(&mut self, member: &Join, knows_founder: bool) -> Option<bool> {
-        let is_expelled = self.legacy.imports.iter().any(|import| import.expulsion.node_id == member.node);
+        let is_expelled = self.imports.queued.iter().any(|one| one.node_id == member.node);
         let is_invited = !self.stored.founders.is_empty() && !self.stored.founders.contains(self.own_id());
         // The founders take precedence over the ages, which are wrong after a whole boot with an unset clock.
         if is_invited && !knows_founder && !is_expelled {

@@ -13,7 +13,7 @@ use mesh::{Expulsion, NodeId};
 
 impl Membership {
     /// Signs a barrier, after a summary if one is due. False if the ledger is full.
-    pub(super) fn sign_barrier(&mut self, reason: Reason, expels: Vec<Expulsion>, orderer: Option<NodeId>) -> bool {
+    pub(super) fn sign_barrier(&mut self, reason: Reason, expels: Vec<Expulsion>) -> bool {
         let has_summarized = reason != Reason::Import && self.summarize();
         // A full ledger refuses only rotations. After a summary the rotation must go ahead even then, because the
         // summary needs a new key.
@@ -24,7 +24,7 @@ impl Membership {
         if reason != Reason::Import && !self.expel_dormant(&expels) {
             return false;
         }
-        self.sign(Body::Barrier(self.next_barrier(reason, expels, orderer)))
+        self.sign(Body::Barrier(self.next_barrier(reason, expels)))
     }
 
     /// Whether a valid statement, of the membership or about a guest, depends on the authority of `node`.
@@ -34,7 +34,7 @@ impl Membership {
     }
 
     /// A barrier that comes after all valid ones.
-    pub(super) fn next_barrier(&self, reason: Reason, expels: Vec<Expulsion>, orderer: Option<NodeId>) -> Barrier {
+    pub(super) fn next_barrier(&self, reason: Reason, expels: Vec<Expulsion>) -> Barrier {
         let is_expelled = |node: &NodeId| expels.iter().any(|one| one.node_id == *node);
         let accepts = self
             .ledger
@@ -60,7 +60,7 @@ impl Membership {
         let origin = self.origin();
         let upholds = Vec::new();
         let lacks = BTreeSet::new();
-        Barrier { author, origin, orderer, at_ms, reason, expels, accepts, exposes, knows, after, upholds, lacks }
+        Barrier { author, origin, orderer: None, at_ms, reason, expels, accepts, exposes, knows, after, upholds, lacks }
     }
 
     /// The predecessors of valid barriers that are missing or invalid here.
@@ -192,7 +192,7 @@ impl Membership {
             let reason = if invalidated.is_summary() { Reason::Expulsion { name } } else { invalidated.reason.clone() };
             let upholds = timed_signers(invalidated, witnessed_ms);
             let lacks = self.missing_barriers();
-            self.sign(Body::Barrier(Barrier { upholds, lacks, ..self.next_barrier(reason, timely, None) }));
+            self.sign(Body::Barrier(Barrier { upholds, lacks, ..self.next_barrier(reason, timely) }));
         }
 
         for Expulsion { by, name, .. } in late {

@@ -116,11 +116,11 @@ pub enum Refused {
     Copy(String, NodeId),
     /// These members of gossip have no valid record.
     Strangers(Vec<String>),
-    /// These legacy nodes are offline, and cannot fetch a new key by themselves.
+    /// These nodes with `serf agent` are offline, and cannot fetch a new key by themselves.
     OlderAway(Vec<String>),
     /// These members are absent, and they are at least half of those that would stay.
     Isolated(Vec<String>),
-    /// Legacy nodes need a free slot in their keyrings; this is the number of installed keys.
+    /// Serf's steps need a free slot in the keyrings; this is the number of installed keys.
     TooManyKeys(usize),
     /// The ledger is full.
     Full,
@@ -162,7 +162,7 @@ pub struct NodeProgress {
     pub name: String,
     pub node_id: NodeId,
     pub reach: Reach,
-    /// Whether its gossip tags mark it as a legacy node, which cannot fetch a key by itself.
+    /// Whether its gossip tags show that it runs `serf agent`, and cannot fetch a key by itself.
     pub older: bool,
     /// Why it cannot store the statements or the key.
     pub unsaved: Option<String>,

@@ -30,6 +30,8 @@ const POLL_PERIOD: Duration = Duration::from_secs(1);
 /// Interval between anti-entropy exchanges, each with one live member: at rest, and while members join.
 const IDLE_SYNC_INTERVAL: Duration = Duration::from_secs(300);
 const BUSY_SYNC_INTERVAL: Duration = Duration::from_secs(2);
+/// The interval on a node with `serf agent`. No member can push a statement to it, so it learns of an expulsion only so.
+const PULL_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a member's report that it keeps the old key stays valid. The member is polled again well before that.
 const HOLD_LIFETIME: Duration = Duration::from_secs(15);
 /// After a day, an expelled node that has not answered is tried only once an hour.
@@ -98,9 +100,6 @@ pub(super) struct Contact {
     pub was_sent_mark: bool,
     /// When an exchange was scheduled to learn its age.
     pub age_asked_at: Option<Time>,
-    /// Whether it refuses this node because of a barrier that a summary has replaced. Only a member that it already
-    /// accepts can sign the bridge that ends this; see `legacy_bridge`.
-    pub needs_bridge: bool,
 }
 
 /// A request that waits for its response.
@@ -135,7 +134,7 @@ impl Contacts {
         self.met(now);
     }
 
-    /// Until when a member is known to keep the old key for legacy nodes; `None` if no member reports that.
+    /// Until when a member is known to keep the old key for nodes with `serf agent`; `None` if none reports that.
     pub fn held_until(&self) -> Option<Time> {
         let holding =
             self.peers.values().filter(|contact| contact.report.as_ref().is_some_and(|report| report.holding));
@@ -298,7 +297,8 @@ impl Membership {
         let keys = self.direct_peer_keys();
         // Each node starts at another offset, which spreads the load.
         let index = (usize::from(self.wireguard.0[0]) + self.contacts.syncs) % keys.len().max(1);
-        let pause = if self.contacts.synced || keys.is_empty() { IDLE_SYNC_INTERVAL } else { BUSY_SYNC_INTERVAL };
+        let at_rest = if self.direct { IDLE_SYNC_INTERVAL } else { PULL_INTERVAL };
+        let pause = if self.contacts.synced || keys.is_empty() { at_rest } else { BUSY_SYNC_INTERVAL };
         self.contacts.sync_due = Some(self.now.boot() + pause);
         self.wake_at(self.now.boot() + pause);
         if let Some(key) = keys.get(index) {

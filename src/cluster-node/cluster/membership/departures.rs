@@ -164,7 +164,7 @@ impl Membership {
 
         let Some(name) = joins.first().map(|join| join.name.clone()) else { return Ok(expels) };
         self.check_attendance(&expels, force)?;
-        let signed = self.sign_barrier(Reason::Expulsion { name }, expels.clone(), None) && self.sign_new_key();
+        let signed = self.sign_barrier(Reason::Expulsion { name }, expels.clone()) && self.sign_new_key();
         if signed { Ok(expels) } else { Err(Refused::Full) }
     }
 }

@@ -57,6 +57,6 @@ impl Membership {
         let joins: Vec<Join> = dormant.filter_map(|node| self.ledger.join_of(node)).cloned().collect();
         let Some(name) = joins.first().map(|join| join.name.clone()) else { return true };
         let expels = joins.iter().map(|join| self.expulsion(join, &joins)).collect();
-        self.sign(Body::Barrier(self.next_barrier(Reason::Expulsion { name }, expels, None)))
+        self.sign(Body::Barrier(self.next_barrier(Reason::Expulsion { name }, expels)))
     }
 }

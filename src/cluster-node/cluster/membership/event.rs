@@ -3,7 +3,6 @@
 use std::net::SocketAddr;
 
 use super::command::{Command, Reply};
-use super::legacy_order::OrderStep;
 use super::secret::Secret;
 use super::stored::Stored;
 use crate::KeyStep;
@@ -15,7 +14,7 @@ pub type Ticket = u64;
 /// An input, or the result of an [`Action`].
 #[derive(Debug)]
 pub enum Event {
-    /// Whether this node's gossip relays direct requests. A `serf agent` and an older `gossipd` do not.
+    /// Whether this node's gossip relays direct requests. A `serf agent` does not.
     Direct(bool),
     /// A direct request has arrived. [`Action::Respond`] answers it.
     Request(Ticket, Vec<u8>),
@@ -33,13 +32,6 @@ pub enum Event {
     KeySet(KeySet),
     /// The answer to [`Action::Broadcast`]. The error is the message that names the nodes on which the step failed.
     Broadcast(base::Result<()>),
-    /// The answer to [`Action::Order`] from the node with this name. The error has the cause of the failure, or `None`
-    /// if the node did not answer.
-    Ordered(String, Result<(), Option<String>>),
-    /// A sealed order from `node-agent expel` of version 0.1.0b. [`Action::AnswerOrder`] answers it.
-    Order(Ticket, Vec<u8>),
-    /// The list of expelled identities of the legacy node with this name.
-    Listed(String, Expelled),
 }
 
 /// What the caller has to do.
@@ -48,7 +40,7 @@ pub enum Action {
     Log(log::Level, String),
     /// Replace the stored state. The answer is [`Event::Stored`].
     Store(Box<Stored>),
-    /// Make the file `expelled` list exactly these identities. Older versions read that file.
+    /// Make the file `expelled` list exactly these identities.
     StoreExpelled(Expelled),
     /// Send a direct request to gossip's port on another node. The answer is [`Event::Response`], in any case.
     Send(Ticket, SocketAddr, Vec<u8>),
@@ -63,11 +55,6 @@ pub enum Action {
     /// Perform this step on every member of gossip. The key is sent encrypted with the primary key. The answer is
     /// [`Event::Broadcast`].
     Broadcast(KeyStep, Secret),
-    /// Send a sealed order through gossip to the legacy node with this name. The answer is [`Event::Ordered`].
-    Order(String, Vec<u8>),
-    /// Answer an order. With `Ok`, first take the step in this node's gossip, if there is one. `Err` has the reason for
-    /// a refusal.
-    AnswerOrder(Ticket, base::Result<Option<(OrderStep, Secret)>>),
     /// Have gossip join this address, which has the same key now.
     Join(SocketAddr),
     /// Have gossip show the failed member with this name as left.
@@ -88,8 +75,6 @@ pub enum NoResponse {
 /// A change of the local gossip keyring.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyUse {
-    /// Accept the key for decryption, without saving or listing it.
-    Hear,
     /// Make the key the only one, and save it.
     Switch,
     /// Make the key the only one, until gossip restarts.
@@ -111,7 +96,6 @@ impl KeyUse {
     /// The value of `Step` in gossip's request `own-key`.
     pub const fn word(self) -> &'static str {
         match self {
-            KeyUse::Hear => "hear",
             KeyUse::Switch => "switch",
             KeyUse::SwitchUnsaved => "switch-unsaved",
         }

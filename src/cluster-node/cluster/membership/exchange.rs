@@ -60,18 +60,12 @@ impl Membership {
             return None;
         }
         let Message { nonce, have: theirs, mut statements, report } = request;
-        // Version 0.1.0 reports no age, and a first request has at most the sender's own join.
-        let is_first_request_of_0_1_0 =
-            statements.len() <= 1 && report.as_ref().is_some_and(|report| report.age_ms.is_none());
         let is_sender_intact = report.as_ref().is_some_and(|report| !report.damaged);
         let forgotten = self.strip_forgotten(&mut statements, report.as_ref());
         let joins = self.merge_message(from, statements, report);
 
         let response = if self.ledger.member_with(from).is_some() {
-            // If a sender of version 0.1.0 has statements that this node lacks, it gets none yet. Its second request
-            // may bring a summary, and it would keep any statement from this node that the summary replaces.
-            let awaits_second_request = is_first_request_of_0_1_0 && !theirs.is_subset(self.ledger.valid());
-            let withholds = awaits_second_request || (is_sender_intact && self.lacks_expulsion());
+            let withholds = is_sender_intact && self.lacks_expulsion();
             let statements = if withholds { Vec::new() } else { self.missing(&theirs) };
             let report = self.report_for(from, Some(&theirs)).map(|report| Report { forgotten, ..report });
             Message { nonce, have: self.ledger.valid().clone(), statements, report }
@@ -179,14 +173,10 @@ impl Membership {
         let has_valid_receipts = report.as_ref().is_some_and(|report| self.accepts_receipts(from, &report.receipts));
         let anchors = if has_valid_receipts { None } else { Some(&anchors) };
 
-        let is_older = report.as_ref().is_none_or(|report| report.age_ms.is_none());
-        let replaced = if is_older { self.replaced_barriers(&statements) } else { Vec::new() };
-
         if self.is_of_former_cluster(from, &statements, report.as_ref(), anchors) {
             return joins;
         }
         let refused = self.merge(statements, anchors);
-        self.sign_bridges(from, &replaced);
         self.follow_target();
 
         if let Some(report) = &mut report
@@ -196,8 +186,8 @@ impl Membership {
             self.merge_marks(report);
             self.merge_seen_generation(report);
             self.record_founders(std::mem::take(&mut report.founders));
-            let legacy = std::mem::take(&mut report.legacy);
-            self.storage.outdated |= self.stored.legacy.merge(legacy, |node| self.ledger.is_member(node));
+            let facts = std::mem::take(&mut report.facts);
+            self.storage.outdated |= self.stored.facts.merge(facts, |node| self.ledger.is_member(node));
         }
 
         // Takes the target key from the report, if the ledger names that key and this node lacks it.
@@ -223,9 +213,6 @@ impl Membership {
         let now = self.now.boot();
         let contact = self.contacts.peers.entry(from).or_default();
         contact.reported_at = now;
-        if report.is_some() {
-            contact.needs_bridge = false;
-        }
         contact.report = if is_member { report.map(|report| Report { target: None, ..report }) } else { None };
         // A dispute with a member has ended when that member uses this node's key.
         let uses_own_key = contact.report.as_ref().is_some_and(|report| report.uses == *self.stored.key.id());
@@ -279,7 +266,7 @@ impl Membership {
             marks: self.member_marks(),
             forgotten: Marks::new(),
             damaged: self.stored.damaged,
-            legacy: self.stored.legacy.clone(),
+            facts: self.stored.facts.clone(),
             receipts: if shares_history { BTreeSet::new() } else { self.receipts_for(to) },
             founders: self.stored.founders.clone(),
             seen_generation: self.seen_generation_of(to),

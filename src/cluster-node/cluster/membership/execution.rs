@@ -127,7 +127,7 @@ impl Membership {
             return Ok(expels);
         }
 
-        let signed = self.sign_barrier(Reason::Expulsion { name }, expels.clone(), None) && self.sign_new_key();
+        let signed = self.sign_barrier(Reason::Expulsion { name }, expels.clone()) && self.sign_new_key();
         if signed { Ok(expels) } else { Err(Refused::Full) }
     }
 
@@ -213,7 +213,7 @@ impl Membership {
     }
 
     /// Whether this entry of gossip is of a member that accepts no direct requests.
-    fn is_legacy_member(&self, seen: &Observation) -> bool {
+    fn runs_serf(&self, seen: &Observation) -> bool {
         !seen.direct && seen.node.as_ref().is_some_and(|node| self.ledger.is_member(node))
     }
 
@@ -230,16 +230,15 @@ impl Membership {
             return Err(Refused::Strangers(strangers));
         }
 
-        let is_legacy =
-            |(name, seen): &(&String, &Observation)| self.is_legacy_member(seen) || serf_agents.contains(name);
+        let is_serf_agent = |(name, seen): &(&String, &Observation)| self.runs_serf(seen) || serf_agents.contains(name);
         let (present, away): (Vec<_>, Vec<_>) =
-            self.observed.iter().filter(is_legacy).partition(|(_, seen)| seen.is_alive());
+            self.observed.iter().filter(is_serf_agent).partition(|(_, seen)| seen.is_alive());
         // Gossip forgets a failed member when it restarts. A node that was reinstalled under its name does not return.
         let unlisted = self
             .ledger
             .members()
             .filter(|join| !self.observed.contains_key(&join.name))
-            .filter(|join| self.stored.legacy.is_legacy(&join.node))
+            .filter(|join| self.stored.facts.runs_serf(&join.node))
             .map(|join| &join.name);
         let away: BTreeSet<&String> = away.into_iter().map(|(name, _)| name).chain(unlisted).collect();
 
@@ -251,7 +250,7 @@ impl Membership {
         }
 
         self.check_attendance(&[], force)?;
-        let signed = self.sign_barrier(Reason::Rotation { serf_agents }, Vec::new(), None) && self.sign_new_key();
+        let signed = self.sign_barrier(Reason::Rotation { serf_agents }, Vec::new()) && self.sign_new_key();
         if signed { Ok(()) } else { Err(Refused::Full) }
     }
 
@@ -267,7 +266,7 @@ impl Membership {
         let is_only_key = removed && self.own_keys().iter().all(|other| other == key.id());
         let is_unsuperseded = |other: &super::KeyId| other != key.id() && self.ledger.superseding(other).is_empty();
         let rekeys = is_only_key && self.ledger.keys().into_iter().any(is_unsuperseded);
-        if rekeys && !self.sign_barrier(Reason::Rotation { serf_agents: Vec::new() }, Vec::new(), None) {
+        if rekeys && !self.sign_barrier(Reason::Rotation { serf_agents: Vec::new() }, Vec::new()) {
             return Err(Refused::Full);
         }
         if (rekeys || key != self.stored.key) && !self.sign_key(key, true) {
@@ -333,7 +332,7 @@ impl Membership {
         };
         let older = match seen {
             Some(seen) => !seen.direct,
-            None => self.stored.legacy.is_legacy(&join.node),
+            None => self.stored.facts.runs_serf(&join.node),
         };
         NodeProgress { name: join.name.clone(), node_id: join.node.clone(), reach, older, unsaved }
     }

@@ -366,19 +366,6 @@ impl Ledger {
         self.is_valid(digest) || self.summaries().any(|(_, summary)| summary.accepts.contains(digest))
     }
 
-    /// Whether a summary has replaced the statement.
-    pub(super) fn is_replaced(&self, digest: &Digest) -> bool {
-        self.entry(digest).is_none() && self.is_accepted(digest)
-    }
-
-    /// The ledger of another node that holds this node's valid statements, and still holds the `replaced` ones too.
-    pub(super) fn with_replaced(&self, replaced: &[Statement]) -> Ledger {
-        let all = self.statements().map(|(_, one)| one).chain(replaced);
-        let mut ledger = Ledger::default();
-        ledger.insert(all.map(|one| (one.body.digest(), one.clone())).collect(), 0);
-        ledger
-    }
-
     /// The last barrier of each author that omits `node`, summaries aside.
     pub(super) fn omitting(&self, node: &NodeId) -> Vec<Digest> {
         let mut all: Vec<_> = self.barriers().filter(|(_, one)| one.omits(node) && !one.is_summary()).collect();

@@ -8,10 +8,10 @@ use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
 use super::guests::GuestReport;
-use super::legacy_past::LegacyPast;
 use super::mark::Marks;
 use super::secret::{KeyId, Secret, derive};
 use super::statement::{Bytes, Digest, Statement};
+use super::unsigned_facts::UnsignedFacts;
 use mesh::{Identity, NodeId, WgKey, sealed};
 
 /// The first byte of a sealed request, of its sealed response, of a probe, and of the answer to a probe.
@@ -46,7 +46,7 @@ pub(super) struct Report {
     pub uses: KeyId,
     /// Whether it accepts direct requests, and switches its key by itself.
     pub direct: bool,
-    /// Whether it keeps the old key for legacy nodes.
+    /// Whether it keeps the old key for nodes with `serf agent`.
     pub holding: bool,
     /// Why it cannot store the statements or the key.
     pub unsaved: Option<String>,
@@ -63,8 +63,8 @@ pub(super) struct Report {
     /// Whether it lacks statements, because its file was damaged.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub damaged: bool,
-    #[serde(default, skip_serializing_if = "LegacyPast::is_empty")]
-    pub legacy: LegacyPast,
+    #[serde(rename = "legacy", default, skip_serializing_if = "UnsignedFacts::is_empty")]
+    pub facts: UnsignedFacts,
     /// The receipts of its former keys (see `recovery`), if the receiver lists none of its barriers.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub receipts: BTreeSet<Digest>,

@@ -19,8 +19,8 @@
 //! lost its ledger does not fetch it again from a cluster that it has since left (`former_cluster`).
 //!
 //! The ledger stays small. Each author replaces its own old statements by a summary (`summary`), and each node drops
-//! the joins of ephemeral members that are gone (`forgetting`). Version 0.1.0 serializes a statement again to verify
-//! it, so a statement can get no new field, and there can be no new kind.
+//! the joins of ephemeral members that are gone (`forgetting`). A node serializes a statement again to verify it, so
+//! a statement can get no new field, and there can be no new kind.
 //!
 //! The exchange is encrypted for the identities of the two nodes, and `gossipd` only relays it through its TCP port. So
 //! it works between nodes with different cluster keys. `docs/guide/keys.md` has the rules for users.
@@ -37,7 +37,6 @@
 //! | to omit | of a rekeying barrier: not to list an identity, because the author did not know it |
 //! | report | the state of a member, which it adds to its messages to other members |
 //! | dispute | two partitions have each excluded a signer of the other's barriers |
-//! | legacy node | one that exchanges no statements: version 0.1.0a or 0.1.0b, or with a `serf agent` |
 //!
 //! `ledger` stores the statements, `exchange` merges them, and `rollout` switches gossip to the target key. The caller
 //! passes facts and events, performs every action of [`Membership::next`], and calls that again at
@@ -46,6 +45,7 @@
 mod arrival;
 mod attendance;
 mod authoring;
+mod broadcast;
 mod command;
 mod contacts;
 mod departures;
@@ -57,11 +57,8 @@ mod forgetting;
 mod former_cluster;
 mod generations;
 mod guests;
+mod imports;
 mod ledger;
-mod legacy_bridge;
-mod legacy_nodes;
-mod legacy_order;
-mod legacy_past;
 mod mark;
 mod message;
 mod observation;
@@ -74,6 +71,7 @@ mod stored;
 mod summary;
 #[cfg(test)]
 mod tests;
+mod unsigned_facts;
 mod verdict;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -86,6 +84,7 @@ use log::Level;
 use crate::Member;
 use crate::now::Now;
 use base::{Time, UnixTime};
+use broadcast::Broadcast;
 pub use command::{Command, NodeProgress, Progress, Reach, Recorded, Refused, Reply};
 use contacts::Contacts;
 use departures::Absences;
@@ -96,9 +95,8 @@ pub use guests::{
     Concern, EntryNode, Guest, GuestDevice, GuestLine, GuestRefusal, GuestRequest, Overview, Profile, Renewal, Review,
     is_guest_name,
 };
+use imports::Imports;
 pub use ledger::Ledger;
-use legacy_nodes::LegacyState;
-pub use legacy_order::{Order, OrderStep};
 pub use mark::EPHEMERAL_TAG;
 use mesh::keyring::Fingerprint;
 use mesh::{Expelled, Identity, Keyring, NodeId, WgKey};
@@ -166,7 +164,8 @@ pub struct Membership {
     guests: Guests,
     recovery: Recovery,
     rollout: Rollout,
-    legacy: LegacyState,
+    broadcast: Broadcast,
+    imports: Imports,
     /// Whether anything has changed since the last pass over all tasks.
     changed: bool,
     /// The time of the boot by the wall clock, at the last pass.
@@ -216,7 +215,8 @@ impl Membership {
             guests: Guests::default(),
             recovery: Recovery::default(),
             rollout: Rollout::default(),
-            legacy: LegacyState::default(),
+            broadcast: Broadcast::default(),
+            imports: Imports::default(),
             changed: true,
             booted: UnixTime::EPOCH,
             due: None,
@@ -242,7 +242,7 @@ impl Membership {
     /// Records the identities in the file `expelled`.
     pub fn set_expelled_file(&mut self, now: Now, listed: Expelled) {
         self.now = now;
-        if self.legacy.file.as_ref() != Some(&listed) {
+        if self.imports.file.as_ref() != Some(&listed) {
             self.read_expelled_file(listed);
             self.changed = true;
         }
@@ -289,12 +289,6 @@ impl Membership {
             Event::Reset => self.reset(),
             Event::KeySet(result) => self.key_set(result),
             Event::Broadcast(result) => self.broadcast_ended(result),
-            Event::Ordered(name, result) => self.order_ended(name, result),
-            Event::Order(ticket, sealed) => {
-                let step = self.handle_order(&sealed);
-                self.actions.push_back(Action::AnswerOrder(ticket, step));
-            }
-            Event::Listed(name, listed) => self.read_list(&name, listed),
         }
     }
 
@@ -320,7 +314,7 @@ impl Membership {
                 Some(Action::SetKey(KeyUse::Switch, key)) if self.storage.failure.is_some() => {
                     return Some(Action::SetKey(KeyUse::SwitchUnsaved, key));
                 }
-                Some(Action::StoreExpelled(_)) if self.storage.failure.is_some() => self.legacy.written = None,
+                Some(Action::StoreExpelled(_)) if self.storage.failure.is_some() => self.imports.written = None,
                 Some(action) => return Some(action),
                 None if self.changed || self.due.is_some_and(|due| due <= now.boot()) => self.advance(),
                 None => return None,
@@ -350,12 +344,12 @@ impl Membership {
 
     pub fn expelled(&self) -> Expelled {
         let mut expelled = self.ledger.expelled().clone();
-        for import in &self.legacy.imports {
-            expelled.add(import.expulsion.clone());
+        for queued in &self.imports.queued {
+            expelled.add(queued.clone());
         }
         // A damaged ledger may have lost expulsions, so those in the file `expelled` count too.
         if self.stored.damaged
-            && let Some(file) = &self.legacy.file
+            && let Some(file) = &self.imports.file
         {
             for listed in file.iter() {
                 expelled.add(listed.clone());
@@ -454,9 +448,9 @@ impl Membership {
         let previous = std::mem::replace(&mut self.stored, Stored::arriving(key, &former_ledger));
         self.stored.recall_previous(previous);
         self.rollout = Rollout::default();
-        self.legacy.imports = Vec::new();
+        self.imports.queued = Vec::new();
         self.contacts.clear();
-        self.queue_imports(expulsions, None);
+        self.queue_imports(expulsions);
         self.ledger_changed();
     }
 

@@ -193,7 +193,7 @@ impl Membership {
         self.barred = holders;
     }
 
-    /// Stores the gossip address of each live identity, and whether each live member is a legacy node.
+    /// Stores the gossip address of each live identity, and whether each live member runs `serf agent`.
     fn store_live_members(&mut self) {
         for (name, seen) in self.observed.iter().filter(|(_, seen)| seen.is_alive()) {
             let Some(node) = &seen.node else { continue };
@@ -204,7 +204,7 @@ impl Membership {
             }
 
             if self.ledger.is_member(&join.node) {
-                self.storage.outdated |= self.stored.legacy.see(&join.node, !seen.direct, self.now.unix_secs());
+                self.storage.outdated |= self.stored.facts.see(&join.node, !seen.direct, self.now.unix_secs());
             }
             if self.stored.addresses.get(node) != Some(&seen.address) {
                 self.stored.addresses.insert(node.clone(), seen.address);

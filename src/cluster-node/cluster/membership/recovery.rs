@@ -45,9 +45,9 @@ impl Membership {
     }
 
     /// Whether the messages of `from` are ignored, although the ledger may not show it as expelled. The file `expelled`
-    /// decides in two cases: an expulsion by a legacy version is not imported yet, or the ledger is damaged.
+    /// decides in two cases: one of its lines is not imported yet, or the ledger is damaged.
     pub(super) fn is_distrusted(&self, from: WgKey) -> bool {
-        let is_queued = self.legacy.imports.iter().any(|import| import.expulsion.key == from);
+        let is_queued = self.imports.queued.iter().any(|one| one.key == from);
         // Until this node's arrival in a cluster is settled, the file may have expulsions of its former cluster.
         let is_file_of_this_cluster = self.stored.arrival.is_none();
         let awaits_import = is_queued && is_file_of_this_cluster && self.is_member();
@@ -58,8 +58,7 @@ impl Membership {
     /// statements from this node: it would assume that they are complete, choose a key, and give that to the expelled
     /// node.
     pub(super) fn lacks_expulsion(&self) -> bool {
-        self.stored.damaged
-            && self.legacy.imports.iter().any(|import| !self.ledger.is_expelled(&import.expulsion.node_id))
+        self.stored.damaged && self.imports.queued.iter().any(|one| !self.ledger.is_expelled(&one.node_id))
     }
 
     /// Ends the recovery if the ledger is complete, and otherwise asks the live members.
@@ -86,7 +85,7 @@ impl Membership {
             // expelled node may have. So this node starts a rotation.
             if self.stored.settled.is_some() && !self.has_current_target() && self.is_member() {
                 self.sign_imports();
-                self.sign_barrier(Reason::Rotation { serf_agents: Vec::new() }, Vec::new(), None);
+                self.sign_barrier(Reason::Rotation { serf_agents: Vec::new() }, Vec::new());
             }
             return;
         }
@@ -131,12 +130,12 @@ impl Membership {
         let with_address = self.stored.addresses.keys().filter(|node| !is_omitted(node) && !self.is_forgotten(node));
         let known = self.ledger.members().map(|join| &join.node).chain(with_address);
         let others: Vec<&NodeId> = known.filter(|node| *node != self.own_id() && expelled.of(node).is_none()).collect();
-        let is_legacy = |node: &NodeId| listed.get(node).is_some_and(|seen| seen.is_alive() && !seen.direct);
+        let runs_serf = |node: &NodeId| listed.get(node).is_some_and(|seen| seen.is_alive() && !seen.direct);
         // After a total loss only the seeds show that there are other nodes.
         if others.is_empty() {
             self.contacts.targets.is_empty()
         } else {
-            others.into_iter().all(|node| self.has_sent_statements(node) || is_legacy(node))
+            others.into_iter().all(|node| self.has_sent_statements(node) || runs_serf(node))
         }
     }
 

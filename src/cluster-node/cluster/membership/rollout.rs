@@ -16,7 +16,7 @@ use super::statement::{Digest, Reason};
 use super::{Action, Membership, RETRY_INTERVAL};
 use crate::span::times;
 use base::Time;
-use mesh::{Expulsion, NodeId};
+use mesh::Expulsion;
 
 /// After gossip has started, a node waits this long for its members before it signs a missing statement.
 const STARTUP_WAIT: Duration = Duration::from_secs(3);
@@ -32,8 +32,8 @@ const KEY_WAIT: Duration = Duration::from_secs(8);
 const SERF_STEP_WAIT: Duration = Duration::from_secs(4);
 /// Timeout for a member to supply the statement for an unknown primary key.
 const UNKNOWN_KEY_WAIT: Duration = Duration::from_secs(10);
-/// Timeout for a legacy node to complete its expulsion with a key of its own.
-const LEGACY_EXPULSION_WAIT: Duration = Duration::from_secs(20);
+/// After an imported expulsion, the timeout for a member to supply a key that the expelled node does not know.
+const LEAK_WAIT: Duration = Duration::from_secs(20);
 
 /// The progress of this node towards the target key.
 #[derive(Debug, Default)]
@@ -43,22 +43,20 @@ pub(super) struct Rollout {
     pub since: Time,
     /// When the keyring last changed.
     ring_changed_at: Time,
-    /// Since when an expelled identity is known to hold the settled key. An order of a legacy node resets it.
-    pub leaked_at: Option<Time>,
+    /// Since when an expelled identity is known to hold the settled key.
+    leaked_at: Option<Time>,
     /// The keys that came through this cluster's gossip: each was in the keyring together with the settled key, or with
     /// another key of this set.
     pub gossiped_keys: BTreeSet<KeyId>,
     /// The primary key if it could not be written to the keyring file, and the error.
     pub unsaved: Option<Secret>,
     pub unsaved_cause: Option<String>,
-    /// The request to gossip in flight.
-    setting: Option<(KeyUse, Secret)>,
+    /// The key of the request to gossip in flight.
+    setting: Option<Secret>,
     /// No further request is made before this time.
     retry_at: Time,
     /// Why the last request has failed.
     pub failure: Option<String>,
-    /// The key that gossip accepts for decryption besides its own.
-    pub accepted: Option<KeyId>,
 }
 
 impl Membership {
@@ -117,7 +115,7 @@ impl Membership {
             self.rollout.since = self.now.boot();
             self.rollout.leaked_at = None;
             self.rollout.retry_at = Time::ZERO;
-            self.legacy.restart();
+            self.broadcast.restart();
             if before.is_some() {
                 self.restart_contacts();
             }
@@ -131,7 +129,7 @@ impl Membership {
         if self.saved_ring.contains(&self.stored.key) {
             self.rollout.gossiped_keys = ring.collect();
         } else if ring.clone().any(|key| self.rollout.gossiped_keys.contains(&key)) {
-            // A legacy node may begin a second rotation before the key of the first has a statement.
+            // `serf keys` may begin a second rotation before the key of the first has a statement.
             self.rollout.gossiped_keys.extend(ring);
         }
 
@@ -145,10 +143,9 @@ impl Membership {
         self.changed = true;
     }
 
-    /// Forgets the keys that were only in gossip's memory, because gossip may have restarted from its keyring file.
+    /// Forgets a key that was only in gossip's memory, because gossip may have restarted from its keyring file.
     pub(super) fn gossip_lost(&mut self) {
         self.rollout.unsaved = None;
-        self.rollout.accepted = None;
     }
 
     /// Takes the next step towards the target key.
@@ -185,17 +182,16 @@ impl Membership {
         } else if adopted {
             let wait = if self.ring().contains(&key) { SERF_STEP_WAIT } else { Duration::ZERO };
             if self.poll_deadline(self.rollout.since + wait) {
-                self.set_key(KeyUse::Switch, &key);
+                self.set_key(&key);
             }
-        } else {
-            let keeps_old_key = self.serve_legacy(&key);
-            if !keeps_old_key && !self.poll_held() {
-                self.set_key(KeyUse::Switch, &key);
-            }
+        } else if self.is_holding() {
+            self.serve_serf_agents(&key);
+        } else if !self.poll_held() {
+            self.set_key(&key);
         }
     }
 
-    /// Whether the switch must wait: another member keeps the old key for legacy nodes, or no member has reported yet.
+    /// Whether the switch must wait: another member keeps the old key for a `serf agent`, or none has reported yet.
     fn poll_held(&mut self) -> bool {
         if let Some(until) = self.contacts.held_until()
             && !self.poll_deadline(until)
@@ -245,30 +241,22 @@ impl Membership {
     /// Checks the settled key: it must be stored, in use, and unknown to expelled nodes.
     fn keep_settled(&mut self) {
         let key = self.stored.key.clone();
-        let is_ordered = self.legacy.ordered.as_ref().is_some_and(|(ordered, _)| ordered == self.primary().id());
         if self.ledger.leaks(key.id()).next().is_some() {
             let leaked_at = *self.rollout.leaked_at.get_or_insert(self.now.boot());
-            if is_ordered && *self.primary() != key {
-                if self.poll_turn(self.rollout.ring_changed_at) {
-                    let orderer = self.legacy.ordered.take().map(|(_, orderer)| orderer);
-                    if self.expel_again(orderer) {
-                        self.sign_key(self.primary().clone(), true);
-                    }
-                }
-            } else if self.live_peers().next().is_some() && self.poll_turn(leaked_at + LEGACY_EXPULSION_WAIT) {
-                // This needs a live peer: an isolated node may have a stale ledger, and its barrier would omit the
-                // newer members.
-                let has_expelled = self.expel_again(None);
+            // This needs a live peer: an isolated node may have a stale ledger, and its barrier would omit the newer
+            // members.
+            if self.live_peers().next().is_some() && self.poll_turn(leaked_at + LEAK_WAIT) {
+                let has_expelled = self.expel_again();
                 if has_expelled {
                     self.sign_new_key();
                 }
             }
         } else if self.rollout.unsaved.is_some() || !self.exposure().is_empty() {
-            self.set_key(KeyUse::Switch, &key);
+            self.set_key(&key);
         } else if *self.primary() != key && self.rollout.gossiped_keys.contains(self.primary().id()) {
-            // The key is signed only after all imports. A node that a legacy node has expelled is a member until its
-            // import, and would be sent the key.
-            if self.legacy.imports.is_empty() && self.poll_turn(self.rollout.ring_changed_at + SERF_STEP_WAIT) {
+            // The key is signed only after all imports. An expelled node is a member until its import, and would be
+            // sent the key.
+            if self.imports.queued.is_empty() && self.poll_turn(self.rollout.ring_changed_at + SERF_STEP_WAIT) {
                 self.sign_key(self.primary().clone(), true);
             }
         } else {
@@ -277,11 +265,11 @@ impl Membership {
     }
 
     /// Signs another barrier against the expelled identities that hold the settled key.
-    fn expel_again(&mut self, orderer: Option<NodeId>) -> bool {
+    fn expel_again(&mut self) -> bool {
         let leaks = self.ledger.leaks(self.stored.key.id());
         let expels: Vec<Expulsion> = leaks.filter_map(|join| self.ledger.expelled().of(&join.node).cloned()).collect();
         let Some(name) = expels.first().map(|one| one.name.clone()) else { return false };
-        self.sign_barrier(Reason::Expulsion { name }, expels, orderer)
+        self.sign_barrier(Reason::Expulsion { name }, expels)
     }
 
     /// Handles a primary key that did not come through this cluster: the keyring file was restored or copied.
@@ -294,7 +282,7 @@ impl Membership {
 
         let is_earlier = self.own_keys().contains(&primary) && self.is_member();
         if is_earlier && !self.ledger.superseding(&primary).is_empty() {
-            return self.set_key(KeyUse::Switch, &key);
+            return self.set_key(&key);
         }
 
         let since = self.connected_since.unwrap_or(Time::ZERO).max(self.rollout.ring_changed_at);
@@ -309,36 +297,31 @@ impl Membership {
         if self.shares_primary() {
             self.reset();
         } else if is_earlier || is_in_use {
-            self.set_key(KeyUse::Switch, &key);
+            self.set_key(&key);
         }
     }
 
-    /// Asks gossip to accept or to use `key`, unless a request is in flight or has just failed.
-    pub(super) fn set_key(&mut self, step: KeyUse, key: &Secret) {
+    /// Asks gossip to switch to `key`, unless a request is in flight or has just failed.
+    fn set_key(&mut self, key: &Secret) {
         if self.direct && self.rollout.setting.is_none() && self.poll_deadline(self.rollout.retry_at) {
-            self.rollout.setting = Some((step, key.clone()));
-            self.actions.push_back(Action::SetKey(step, key.clone()));
+            self.rollout.setting = Some(key.clone());
+            self.actions.push_back(Action::SetKey(KeyUse::Switch, key.clone()));
         }
     }
 
     /// Handles gossip's answer to [`Membership::set_key`].
     pub(super) fn key_set(&mut self, result: KeySet) {
-        let Some((step, key)) = self.rollout.setting.take() else { return };
+        let Some(key) = self.rollout.setting.take() else { return };
         self.rollout.failure = None;
-        match (step, result) {
-            (KeyUse::Hear, KeySet::Done) => {
-                self.rollout.accepted = Some(key.id().clone());
-                return;
-            }
-            (_, KeySet::Failed(cause)) | (KeyUse::Hear, KeySet::Unsaved(cause)) => self.rollout.failure = Some(cause),
-            (_, KeySet::Done) if self.storage.failure.is_none() => {
+        match result {
+            KeySet::Failed(cause) => self.rollout.failure = Some(cause),
+            KeySet::Done if self.storage.failure.is_none() => {
                 self.saved_ring = vec![key];
                 self.rollout.unsaved = None;
-                self.rollout.accepted = None;
                 return self.ring_changed();
             }
             // Gossip uses the key, but the keyring file or the ledger could not be written.
-            (_, answer) => {
+            answer => {
                 let cause = if let KeySet::Unsaved(cause) = answer { Some(cause) } else { None };
                 if let Some(cause) = &cause
                     && self.rollout.unsaved.is_none()
@@ -347,7 +330,6 @@ impl Membership {
                 }
                 self.rollout.unsaved = Some(key);
                 self.rollout.unsaved_cause = cause;
-                self.rollout.accepted = None;
                 self.observed.values_mut().for_each(Observation::recheck);
             }
         }

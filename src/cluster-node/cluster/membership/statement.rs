@@ -16,7 +16,7 @@ use mesh::{Expulsion, Identity, NodeId, Record, WgKey, serde_as_text};
 /// The prefix of the signed bytes, for domain separation.
 const LABEL: &[u8] = b"clusteros-init membership statement 1\0";
 
-/// The gossip tag of a node that accepts direct requests. A node without it is a legacy node.
+/// The gossip tag of a node that accepts direct requests. A node without it runs `serf agent`.
 pub const TAG: &str = "m";
 /// The value of [`TAG`] on a node that supports summaries: it drops the statements that they replace. Version 0.1.0
 /// announces 1.
@@ -85,7 +85,7 @@ pub struct Barrier {
     /// The first key of the author's cluster. It binds the statement to that cluster, since an identity can move to
     /// another.
     pub origin: KeyId,
-    /// The legacy node that ordered the expulsion. The statement is valid only if both that node and the author may
+    /// The node of 0.1.0b that has ordered the expulsion. The statement is valid only if that node and the author may
     /// sign.
     pub orderer: Option<NodeId>,
     /// When it was signed, in milliseconds since 1970.
@@ -127,7 +127,7 @@ pub enum Reason {
         /// The name of that node. A member of gossip without a record has a name, but no identity to refuse.
         name: String,
     },
-    /// A legacy node has expelled the identities, and has changed the key itself. The barrier only refuses them: it
+    /// The expulsions are from the file `expelled`, and the key was changed for them. The barrier only refuses them: it
     /// omits no other identity, and requires no new key.
     Import,
 }

@@ -56,9 +56,6 @@ pub struct Status {
     /// Whether `membership.json` was damaged, and no member has supplied the lost statements yet.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub damaged: bool,
-    /// The members of version 0.1.0 that have missed a compaction, and refuse this node.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub stranded: Vec<String>,
     /// The guests that the owner should review.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub guests_to_review: Vec<Review>,
@@ -97,7 +94,7 @@ pub enum Wait {
         /// Why it has not.
         cause: Option<String>,
     },
-    /// The new key is being delivered to legacy nodes.
+    /// The new key is being delivered to nodes with `serf agent`.
     Older {
         /// Their names; none if only another member sees them.
         nodes: Vec<String>,
@@ -106,10 +103,8 @@ pub enum Wait {
     Upgrade {
         /// Their names.
         nodes: Vec<String>,
-        /// What one of them has answered.
-        cause: Option<String>,
     },
-    /// These members of gossip could read the new key while it is broadcast to the legacy nodes.
+    /// These members of gossip could read the new key while it is broadcast.
     Strangers {
         /// Their names.
         nodes: Vec<String>,
@@ -150,24 +145,22 @@ impl Display for Wait {
                 write!(f, "gossip to take the new key: {cause}; look at the unit gossip")
             }
             Wait::Older { nodes } if nodes.is_empty() => {
-                f.write_str("nodes of an older version; 'node-agent status' on a member that sees them names them")
+                f.write_str("nodes with serf agent; 'node-agent status' on a member that sees them names them")
             }
-            Wait::Older { nodes } => write!(f, "{}, of an older version, to take the new key", nodes.join(", ")),
-            Wait::Upgrade { nodes, cause } => write!(
+            Wait::Older { nodes } => write!(f, "the serf agent of {} to take the new key", nodes.join(", ")),
+            Wait::Upgrade { nodes } => write!(
                 f,
-                "{}, which cannot be given the key in secret ({}): upgrade it to this version with gossipd, or switch it off",
-                nodes.join(", "),
-                cause.as_deref().unwrap_or("an older version, a serf agent, or no node-agent runs there")
+                "{}, which cannot be given the key in secret (a serf agent, or an older version): upgrade it to this \
+                 version with gossipd, or switch it off",
+                nodes.join(", ")
             ),
             Wait::Strangers { nodes } => write!(
                 f,
-                "{}, which would read the new key on its way to nodes of an older version: start node-agent there, or \
-                 expel it, or upgrade those nodes",
+                "{}, which would read the new key on its way to the nodes with serf agent: start node-agent there, or \
+                 expel it, or run gossipd on those nodes",
                 nodes.join(", ")
             ),
-            Wait::Refusal { cause } => {
-                write!(f, "nodes of an older version: {cause}; repair or upgrade the node that fails")
-            }
+            Wait::Refusal { cause } => write!(f, "nodes with serf agent: {cause}; repair the node that fails"),
         }
     }
 }
@@ -237,11 +230,6 @@ impl Status {
             let remedy = format!("if it is not to be: node-agent expel {name}");
             all.push(format!("{by} was shut out before it expelled {name}, so {name} is a member; {remedy}"));
         }
-        for name in &self.stranded {
-            all.push(format!(
-                "{name} runs version 0.1.0, and cannot verify the members that joined while it was off: upgrade {name}"
-            ));
-        }
 
         all.extend(self.guests_to_review.iter().map(ToString::to_string));
         all.extend(self.guests_refused.iter().map(|cause| format!("no guest is admitted here: {cause}")));
@@ -294,9 +282,6 @@ impl Membership {
             Standing::Member
         };
 
-        let needs_bridge = |key| self.contacts.peers.get(&key).is_some_and(|contact| contact.needs_bridge);
-        let is_live = |node| self.live_peers().any(|peer| peer.node == node);
-        let stranded = self.ledger.members().filter(|join| needs_bridge(join.wireguard) && !is_live(&join.node));
         Status {
             key: Some(self.primary().fingerprint()),
             standing,
@@ -307,7 +292,6 @@ impl Membership {
             unsaved: self.unsaved_cause().map(str::to_owned),
             full: self.is_full(),
             damaged: self.stored.damaged,
-            stranded: stranded.map(|join| join.name.clone()).collect(),
             guests_to_review: self.guest_reviews(),
             guests_refused: self.entry_failure(),
         }
@@ -331,7 +315,7 @@ impl Membership {
             Some("it does not answer".to_owned())
         };
 
-        if let Some(wait) = self.legacy_wait() {
+        if let Some(wait) = self.broadcast_wait() {
             Some(wait)
         } else if is_held && cause.is_none() {
             Some(Wait::Older { nodes: Vec::new() })
@@ -340,12 +324,12 @@ impl Membership {
         }
     }
 
-    /// The hosts of all known identities, expelled ones included, except those of legacy members. A key mismatch with
-    /// one of these hosts needs no action by the owner.
+    /// The hosts of all known identities, expelled ones included, except those with `serf agent`. A key mismatch
+    /// with one of these hosts needs no action by the owner.
     pub fn known_hosts(&self) -> BTreeSet<IpAddr> {
         let listed = self.by_node();
-        let is_legacy = |node| self.ledger.is_member(node) && listed.get(node).is_some_and(|seen| !seen.direct);
-        let known = self.stored.addresses.iter().filter(|(node, _)| !is_legacy(*node)).map(|(_, address)| *address);
+        let runs_serf = |node| self.ledger.is_member(node) && listed.get(node).is_some_and(|seen| !seen.direct);
+        let known = self.stored.addresses.iter().filter(|(node, _)| !runs_serf(*node)).map(|(_, address)| *address);
         known.chain(self.abandoned_addresses()).map(|address| address.ip()).collect()
     }
 }

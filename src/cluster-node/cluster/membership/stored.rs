@@ -9,10 +9,10 @@ use zeroize::Zeroizing;
 
 use super::guests::GuestLedger;
 use super::ledger::{Entry, Ledger};
-use super::legacy_past::LegacyPast;
 use super::mark::Marks;
 use super::secret::{KeyId, Secret};
 use super::statement::Digest;
+use super::unsigned_facts::UnsignedFacts;
 use base::UnixTime;
 use mesh::NodeId;
 use mesh::keyring::Fingerprint;
@@ -48,9 +48,9 @@ pub struct Stored {
     /// Whether the file was damaged, and the other members have yet to supply the lost statements.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub damaged: bool,
-    #[serde(default, skip_serializing_if = "LegacyPast::is_empty")]
-    pub(super) legacy: LegacyPast,
-    /// The key to which the cluster changed while this node was rolled back to a legacy version.
+    #[serde(rename = "legacy", default, skip_serializing_if = "UnsignedFacts::is_empty")]
+    pub(super) facts: UnsignedFacts,
+    /// The key to which the cluster changed while this node ran a version without statements.
     #[serde(skip)]
     pub(super) inherited: Option<KeyId>,
     /// The value of `addresses` before this node started over.
@@ -151,7 +151,7 @@ impl Stored {
             guests: GuestLedger::default(),
             left: BTreeSet::new(),
             damaged: false,
-            legacy: LegacyPast::default(),
+            facts: UnsignedFacts::default(),
             inherited: None,
             previous_addresses: BTreeMap::new(),
             marks: Marks::new(),
@@ -259,13 +259,13 @@ impl Stored {
     /// Records that the keyring was made from `first`, and that the cluster has replaced that key since.
     pub fn recall_first_key(&mut self, first: &Secret) {
         if !self.ledger().keys().contains(first.id()) {
-            self.legacy.add_key(first.fingerprint());
+            self.facts.add_key(first.fingerprint());
         }
     }
 
-    /// Records that a legacy version last ran here with the key `used`. That key is the result of a rotation in this
-    /// cluster, unless the `configured` key has changed too.
-    pub fn recall_legacy_key(&mut self, used: &Secret, configured: Fingerprint) {
+    /// Records that a version without statements last ran here with the key `used`. That key is the result of a
+    /// rotation in this cluster, unless the `configured` key has changed too.
+    pub fn recall_unsigned_key(&mut self, used: &Secret, configured: Fingerprint) {
         if self.former.contains(&configured) && !self.has_had(used) {
             self.inherited = Some(used.id().clone());
         }
@@ -297,7 +297,7 @@ impl Stored {
     pub fn has_had(&self, key: &Secret) -> bool {
         let ledger = self.ledger();
         let is_named = if self.contested { ledger.has_retired(key.id()) } else { ledger.keys().contains(key.id()) };
-        self.former.contains(&key.fingerprint()) || self.legacy.has_key(key.fingerprint()) || is_named
+        self.former.contains(&key.fingerprint()) || self.facts.has_key(key.fingerprint()) || is_named
     }
 
     /// Forgets `key` if it was recorded without being used, as the agents before 0.4.0 did with a key that `init` had
@@ -305,7 +305,7 @@ impl Stored {
     /// another key. Returns whether it has forgotten the key.
     pub fn forget_unused(&mut self, key: &Secret) -> bool {
         let ledger = self.ledger();
-        let has_history = self.damaged || self.has_peers() || ledger.origin().is_some() || !self.legacy.is_empty();
+        let has_history = self.damaged || self.has_peers() || ledger.origin().is_some() || !self.facts.is_empty();
         let is_used = *key == self.key || ledger.keys().contains(key.id());
         if has_history || !self.guests.is_empty() || is_used {
             return false;

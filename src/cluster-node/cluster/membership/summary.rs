@@ -1,8 +1,8 @@
 //! Compacts the ledger: before a command, a node replaces its own earlier barriers and keys by one summary.
 //!
-//! A summary is an ordinary barrier, so version 0.1.0 can evaluate a compacted ledger. It repeats its author's
-//! expulsions, and lists the digests and keys that it replaces. It replaces no statement of another node. So it gives
-//! its author no new authority, needs no agreement, and a node that was offline verifies it like any other barrier.
+//! A summary is an ordinary barrier. It repeats its author's expulsions, and lists the digests and keys that it
+//! replaces. It replaces no statement of another node. So it gives its author no new authority, needs no agreement, and
+//! a node that was offline verifies it like any other barrier.
 //!
 //! Replaced barriers leave gaps in the history by which a join proves that its key was late enough. The author
 //! therefore *restates* each key that a join still needs, with an explicit list of the barriers before it.
@@ -25,8 +25,7 @@ impl Membership {
     pub(super) fn summarize(&mut self) -> bool {
         let key = self.stored.key.id();
         let is_at_rest = self.ledger.target().is_some() && self.is_settled() && self.ledger.leaks(key).next().is_none();
-        // No summary is signed while a member runs version 0.1.0, which would keep the replaced barriers, and then need
-        // a bridge for every key.
+        // A member that takes no summaries would keep the replaced barriers, and refuse every later key.
         if !is_at_rest || self.has_older_member() {
             return false;
         }
@@ -66,7 +65,7 @@ impl Membership {
         let expels: BTreeMap<&NodeId, &Expulsion> =
             own.iter().flat_map(|(_, barrier)| &barrier.expels).map(|one| (&one.node_id, one)).collect();
         let reason = Reason::Rotation { serf_agents: Vec::new() };
-        let mut summary = self.next_barrier(reason, expels.values().copied().cloned().collect(), None);
+        let mut summary = self.next_barrier(reason, expels.values().copied().cloned().collect());
         summary.knows.retain(|node| !expels.contains_key(node) || self.has_signed(node));
 
         for (digest, barrier) in replaced() {

@@ -286,7 +286,7 @@ fn a_node_that_rotates_before_it_has_met_its_cluster_excludes_no_member() {
 }
 
 #[test]
-fn a_key_is_adopted_after_two_rotations_by_a_legacy_node() {
+fn a_key_is_adopted_after_two_rotations_by_serf() {
     let mut one = Node::new(1, &[2]);
     // The keyrings during two rotations by Serf's steps: from key 7 to 8, and then to 9.
     for ring in [&[7, 8][..], &[8], &[8, 9], &[9]] {

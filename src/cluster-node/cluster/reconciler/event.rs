@@ -115,9 +115,6 @@ pub enum Action {
     LookUp(String),
     /// Store the sightings of the reconciler.
     StoreSightings,
-    /// Fetch the expelled identities from the older member with this name, which knows more of them than this node. The
-    /// answer is [`membership::Event::Listed`], if the member answers.
-    FetchExpelled(String),
     /// Recreate the interface, which another program has deleted.
     ReviveLink,
     /// Open the device if necessary, repair its interface, and read it. The answer is [`Event::DeviceChecked`] or

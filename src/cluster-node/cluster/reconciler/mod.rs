@@ -14,7 +14,6 @@ mod event;
 mod guests;
 mod history;
 mod joins;
-mod legacy_expelled;
 mod notice;
 mod own;
 mod paths;
@@ -24,7 +23,7 @@ mod schedule;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use crate::membership::{self, Membership};
 pub use crate::now::Now;
@@ -64,8 +63,6 @@ pub struct Reconciler {
     membership: Membership,
     /// The status of `membership` in the last report.
     reported: membership::Status,
-    /// For each legacy member whose list of expelled identities was fetched: the digest of the list, and the time.
-    fetched: BTreeMap<String, (String, Time)>,
     roster: Roster,
     copies: DuplicateTracker,
     joins: Joins,
@@ -149,7 +146,6 @@ impl Reconciler {
             members: None,
             membership,
             reported: membership::Status::default(),
-            fetched: BTreeMap::new(),
             copies: DuplicateTracker::default(),
             joins: Joins::default(),
             roaming: Roaming::default(),

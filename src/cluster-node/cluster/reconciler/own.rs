@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use crate::{LocalNode, membership};
 use mesh::record::{self, Tags};
-use mesh::{Expelled, Identity, Keyring, Record, Subnet, address, expelled};
+use mesh::{Expelled, Identity, Keyring, Record, Subnet, address};
 
 /// The state from which this node makes its record and its tags.
 #[derive(Clone, Debug)]
@@ -77,11 +77,6 @@ impl OwnRecord {
             && record::fits(&tags, k3s_policy::restore::TAG, &mark)
         {
             tags.insert(k3s_policy::restore::TAG.to_owned(), mark);
-        }
-        if let Some(digest) = self.expelled.digest()
-            && record::fits(&tags, expelled::TAG, &digest)
-        {
-            tags.insert(expelled::TAG.to_owned(), digest);
         }
 
         record.add_first(&mut tags);

@@ -95,7 +95,6 @@ impl Reconciler {
 
         if new_members {
             self.supersede_copy(&members);
-            self.fetch_expelled(&members);
             self.history.record_members(&self.roster, is_alone(&self.own.name, &members), self.now);
         }
         self.members = Some(members);

@@ -14,7 +14,7 @@ use base::UnixTime;
 use base::rng::{Rng, SplitMix64};
 use mesh::device_cache::apply_operations;
 use mesh::peers::{Observed, Operation};
-use mesh::{Expelled, Expulsion, Keyring, Record, Subnet, expelled};
+use mesh::{Expelled, Expulsion, Keyring, Record, Subnet};
 
 const START: Now = Now::from_millis(100_000, 1_800_000_000_000);
 
@@ -380,7 +380,7 @@ fn new_keys_renew_the_record_once() {
 }
 
 #[test]
-fn an_expulsion_is_fetched_from_a_peer_closes_the_tunnel_and_is_announced() {
+fn an_expulsion_closes_the_tunnel() {
     let mut fake = FakeHost::with_peers();
     let mut expulsions = Expelled::default();
     let out = identity(3);
@@ -388,14 +388,8 @@ fn an_expulsion_is_fetched_from_a_peer_closes_the_tunnel_and_is_announced() {
     let key = out.wireguard_key();
     expulsions.add(Expulsion { node_id, key, at: 1, by: "node2".to_owned(), name: "node3".to_owned() });
 
-    let mut informed = node(2);
-    Arc::make_mut(&mut informed.tags).insert(expelled::TAG.to_owned(), expulsions.digest().unwrap());
-    fake.handle(Event::Members(vec![node(1), informed, node(3)]));
-    assert!(fake.has_done(&Action::FetchExpelled("node2".to_owned())));
-
-    fake.handle(Event::Keys { keyring: None, expelled: Some(expulsions.clone()) });
+    fake.handle(Event::Keys { keyring: None, expelled: Some(expulsions) });
     assert!(fake.has_done(&Action::WriteDevice(vec![Operation::Remove(key)])), "{:?}", fake.done);
-    assert_eq!(fake.reconciler.tags().get(expelled::TAG), expulsions.digest().as_ref());
 }
 
 #[test]

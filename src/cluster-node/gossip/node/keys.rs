@@ -10,16 +10,6 @@ use base::Time;
 /// The operation id of a change to the local keyring only. Serf's ids for cluster-wide operations count up from 1.
 const OWN_KEYS_OPERATION: u64 = u64::MAX;
 
-/// A change of the local keyring that is being saved.
-#[derive(Debug)]
-pub(super) struct PendingKeyChange {
-    client: ConnectionId,
-    /// The keyring to use if the write fails.
-    fallback: Keyring,
-    /// The unlisted keys to restore if the write fails.
-    unlisted_keys: Vec<Key>,
-}
-
 impl Node {
     /// Applies a cluster-wide key operation to the local keyring. A changed keyring is saved before the response is
     /// sent.
@@ -32,14 +22,14 @@ impl Node {
                 {
                     self.unsaved_keys.insert(operation_id, new);
                 }
-                apply_change(ring, change, &mut self.unlisted_keys)
+                apply_change(ring, change)
             }
             None => KeyOutcome::Failed("No keyring to modify (encryption not enabled)".to_owned()),
         };
 
         match (&outcome, &self.keyring) {
             (KeyOutcome::Done, Some(ring)) => {
-                let keys = listed(ring, &self.unlisted_keys).map(Key::base64).collect();
+                let keys = ring.keys().map(Key::base64).collect();
                 self.actions.push_back(Action::Keyring { key: operation_id, keys });
             }
             _ => {
@@ -90,54 +80,28 @@ impl Node {
             return Ok(Some(NodeResponse::Refused("No keyring to modify (encryption not enabled)".to_owned())));
         };
 
-        // The keyring to use if the keyring file cannot be written.
-        let mut fallback = ring.clone();
-        match step {
-            OwnKey::Hear => {
-                let is_new = ring.install(key.clone())?;
-                if is_new {
-                    self.unlisted_keys.push(key);
-                }
-                return Ok(Some(NodeResponse::Done));
-            }
-            OwnKey::Use => {
-                ring.install(key.clone())?;
-                ring.use_key(key.bytes())?;
-            }
-            OwnKey::Alone => *ring = Keyring::new(key)?,
-            OwnKey::Switch | OwnKey::SwitchUnsaved => {
-                let alone = Keyring::new(key)?;
-                // A queued query came from a holder of the old key. If it were rebroadcast under the new key, the query
-                // could make the other nodes install a key that the holder has chosen, and then reveal the new key to
-                // the holder by `list-keys`.
-                self.serf.drop_queued_queries();
-                self.unlisted_keys.clear();
-                *ring = alone.clone();
-                fallback = alone;
-            }
-        }
+        *ring = Keyring::new(key)?;
+        // A queued query came from a holder of the old key. If it were rebroadcast under the new key, the query could
+        // make the other nodes install a key that the holder has chosen, and then reveal the new key to the holder by
+        // `list-keys`.
+        self.serf.drop_queued_queries();
         if step == OwnKey::SwitchUnsaved {
             return Ok(Some(NodeResponse::Done));
         }
 
         let keys = ring.keys().map(Key::base64).collect();
         self.actions.push_back(Action::Keyring { key: OWN_KEYS_OPERATION, keys });
-        let unlisted_keys = std::mem::take(&mut self.unlisted_keys);
-        self.pending_key_change = Some(PendingKeyChange { client, fallback, unlisted_keys });
+        self.key_client = Some(client);
         Ok(None)
     }
 
-    /// Answers the client of [`Node::change_own_keys`] after the write of the keyring file. If the write failed, the
-    /// change is rolled back, unless it was a switch.
+    /// Answers the client of [`Node::change_own_keys`] after the write of the keyring file. The key stays in use even
+    /// if the write has failed.
     fn own_keys_saved(&mut self, write_error: Option<String>) {
-        let Some(PendingKeyChange { client, fallback, unlisted_keys }) = self.pending_key_change.take() else { return };
+        let Some(client) = self.key_client.take() else { return };
         let answer = match write_error {
             None => NodeResponse::Done,
-            Some(write_error) => {
-                self.keyring = Some(fallback);
-                self.unlisted_keys = unlisted_keys;
-                NodeResponse::Refused(format!("Failed to write keyring file: {write_error}"))
-            }
+            Some(write_error) => NodeResponse::Refused(format!("Failed to write keyring file: {write_error}")),
         };
         self.answer_deferred(client, answer);
     }
@@ -152,24 +116,14 @@ impl Node {
     }
 }
 
-/// The keys of the keyring that are saved and listed: all but the unlisted ones.
-fn listed<'a>(ring: &'a Keyring, unlisted_keys: &'a [Key]) -> impl Iterator<Item = &'a Key> {
-    ring.keys().filter(|key| !unlisted_keys.contains(key))
-}
-
 /// Applies an operation to the keyring, and returns the result for the response.
-fn apply_change(ring: &mut Keyring, change: KeyChange, unlisted_keys: &mut Vec<Key>) -> KeyOutcome {
-    if let KeyChange::Install(bytes) | KeyChange::Use(bytes) | KeyChange::Remove(bytes) = &change {
-        // A cluster-wide operation names this key, so the key is no longer unlisted.
-        unlisted_keys.retain(|key| key.bytes() != bytes.as_slice());
-    }
+fn apply_change(ring: &mut Keyring, change: KeyChange) -> KeyOutcome {
     let done = match change {
         KeyChange::Install(bytes) => Key::new(&bytes).and_then(|key| ring.install(key)).map(drop),
         KeyChange::Use(bytes) => ring.use_key(&bytes),
         KeyChange::Remove(bytes) => ring.remove(&bytes).map(drop),
         KeyChange::List => {
-            let listed = listed(ring, unlisted_keys);
-            return KeyOutcome::Keys(listed.map(|key| Name::from(key.base64().as_str())).collect());
+            return KeyOutcome::Keys(ring.keys().map(|key| Name::from(key.base64().as_str())).collect());
         }
     };
     match done {

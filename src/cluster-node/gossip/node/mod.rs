@@ -43,7 +43,6 @@ use base::Time;
 use base::rng::Rng;
 use discovery::Discovery;
 use join::{Joins, Origin};
-use keys::PendingKeyChange;
 use peer_connection::{PeerConnection, Purpose};
 use refusals::{Refusals, kind, topic};
 use replay_filter::ReplayFilter;
@@ -125,9 +124,8 @@ pub struct Node {
     key_requests: BTreeMap<u64, ConnectionId>,
     /// New keys that are being written to the keyring file, by operation id.
     unsaved_keys: BTreeMap<u64, Key>,
-    /// Keys that decrypt packets, but are neither saved nor listed by `list-keys`.
-    unlisted_keys: Vec<Key>,
-    pending_key_change: Option<PendingKeyChange>,
+    /// The client whose change of the local keyring is being saved.
+    key_client: Option<ConnectionId>,
     /// The latest lines of the log, for new monitors.
     lines: VecDeque<Line>,
     /// The latest problems with their times, for new subscribers.
@@ -184,8 +182,7 @@ impl Node {
             tag_requests: VecDeque::new(),
             key_requests: BTreeMap::new(),
             unsaved_keys: BTreeMap::new(),
-            unlisted_keys: Vec::new(),
-            pending_key_change: None,
+            key_client: None,
             lines: VecDeque::new(),
             problems: VecDeque::new(),
             actions: VecDeque::new(),

@@ -104,13 +104,7 @@ pub enum NodeRequest {
 /// A change of the local keyring only.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OwnKey {
-    /// Decrypt packets with the key. It is neither saved nor listed by `list-keys`.
-    Hear,
-    /// Make the key the primary key, and save the keyring.
-    Use,
-    /// Make the key the only key, and save the keyring.
-    Alone,
-    /// Like `Alone`, but the key stays in use if it cannot be saved, and queries under the old keys are dropped.
+    /// Make the key the only one, drop the queries under the old keys, and save the keyring.
     Switch,
     /// Like `Switch`, without saving the key.
     SwitchUnsaved,
@@ -291,9 +285,6 @@ impl OwnKeyBody {
         let text = Zeroizing::new(self.key);
         let key = std::str::from_utf8(&text).ok().and_then(|text| Key::from_base64(text).ok());
         let step = match self.step.as_slice() {
-            b"hear" => Some(OwnKey::Hear),
-            b"use" => Some(OwnKey::Use),
-            b"alone" => Some(OwnKey::Alone),
             b"switch" => Some(OwnKey::Switch),
             b"switch-unsaved" => Some(OwnKey::SwitchUnsaved),
             _ => None,

@@ -1,8 +1,8 @@
 //! A client of Serf's RPC: members, tags, join, leave, keys, queries, and membership events.
 
 pub mod codec;
-mod legacy_text;
 mod peer_user;
+mod serf_text;
 
 use std::collections::VecDeque;
 use std::fmt::{self, Display, Formatter};
@@ -299,7 +299,7 @@ impl Client {
         if error.is_empty() {
             return Ok(count);
         }
-        let failures = if failures.is_empty() { legacy_text::join_failures(&error) } else { failures };
+        let failures = if failures.is_empty() { serf_text::join_failures(&error) } else { failures };
         Err(if failures.is_empty() { Error::Rejected(error) } else { Error::NotJoined(failures) })
     }
 
@@ -454,7 +454,7 @@ impl Problems {
     pub async fn receive(&mut self) -> Result<Vec<Problem>, Error> {
         if self.from_log {
             let line = self.client.event::<LogLine>().await?;
-            Ok(legacy_text::problems(&line.log.unwrap_or_default()))
+            Ok(serf_text::problems(&line.log.unwrap_or_default()))
         } else {
             let record = self.client.event::<ProblemRecord>().await?;
             Ok(record.problem().into_iter().collect())

@@ -57,7 +57,7 @@ pub struct Node {
     /// Fingerprint of the configured key from which the keyring was made.
     keyring_origin: String,
     /// Fingerprint of the key that an earlier version last used on this node; empty if none has run here.
-    pub legacy_key: String,
+    pub unsigned_key: String,
     /// The password in serf.json, with which gossip was started; `None` if it follows from `config`.
     started_password: Option<Zeroizing<String>>,
     /// The version that this node announces.
@@ -143,8 +143,8 @@ impl Node {
         let set_back = stored.as_ref().map_or(0, |stored| stored.set_back_in(current_boot_id()));
         let run = current_boot_id().map(|boot_id| boot_id.wrapping_add(set_back));
         let generation = stored.as_ref().map_or(0, |stored| stored.generation);
-        let legacy_key = stored.as_ref().and_then(|stored| stored.legacy_key.as_ref().or(stored.keys.first()));
-        let legacy_key = legacy_key.cloned().unwrap_or_default();
+        let unsigned_key = stored.as_ref().and_then(|stored| stored.unsigned_key.as_ref().or(stored.keys.first()));
+        let unsigned_key = unsigned_key.cloned().unwrap_or_default();
 
         let mut node = Node {
             name,
@@ -160,7 +160,7 @@ impl Node {
             keyring,
             expelled,
             keyring_origin,
-            legacy_key,
+            unsigned_key,
             started_password: None,
             version: version(paths),
             config,
@@ -267,7 +267,7 @@ impl Node {
             first: self.first,
             keys: self.keyring.fingerprints().iter().map(ToString::to_string).collect(),
             configured: self.keyring_origin.clone(),
-            legacy_key: Some(self.legacy_key.clone()),
+            unsigned_key: Some(self.unsigned_key.clone()),
         }
     }
 
@@ -359,10 +359,11 @@ pub(super) struct StoredState {
     /// Fingerprint of the configured key from which the keyring was made.
     #[serde(default)]
     configured: String,
-    /// See [`Node::legacy_key`]. Earlier versions do not write this field, so `None` shows that one of them wrote the
+    /// See [`Node::unsigned_key`]. Earlier versions do not write this field, so `None` shows that one of them wrote the
     /// file.
     #[serde(default)]
-    legacy_key: Option<String>,
+    #[serde(rename = "legacy_key")]
+    unsigned_key: Option<String>,
 }
 
 impl StoredState {

@@ -337,7 +337,7 @@ fn a_summary_replaces_only_statements_of_its_author_whose_expulsions_it_repeats(
     two.receive_from(&one);
 
     // This summary claims to replace every statement, but repeats no expulsion.
-    let mut summary = two.0.next_barrier(Reason::Rotation { serf_agents: Vec::new() }, Vec::new(), None);
+    let mut summary = two.0.next_barrier(Reason::Rotation { serf_agents: Vec::new() }, Vec::new());
     summary.accepts = two.0.ledger.valid().clone();
     two.0.merge(vec![Statement::sign(&two.0.identity, Body::Barrier(summary))], None);
 
@@ -601,32 +601,6 @@ fn a_node_whose_file_was_deleted_decides_nothing_until_a_member_returns() {
     );
     assert_eq!(network.node(0).0.intact_key(), None);
     network.assert_members(&[0, 1]);
-}
-
-#[test]
-fn a_ledger_that_keeps_replaced_barriers_gets_the_same_key_and_members() {
-    let mut network = Network::new(2);
-    network.rotate(0, 2);
-    let away = network.hosts.remove(1).node;
-    network.rotate(0, 2);
-    network.add(false);
-    network.pass(3);
-    network.rotate(0, 14);
-
-    let replaced = network.node(0).0.replaced_barriers(&away.statements());
-    network.node(1).response_to(&away);
-    assert_eq!(network.node(1).0.status().stranded, ["node1"]);
-
-    let own = network.node(0);
-    own.response_to(&away);
-    let theirs = own.0.ledger.with_replaced(&replaced);
-    let bytes = own.0.ledger.bytes();
-    assert_eq!(&theirs.target().unwrap().1.key, own.0.primary().id());
-    assert_eq!(theirs.members().count(), 3);
-
-    own.response_to(&away);
-    assert_eq!(own.0.ledger.bytes(), bytes);
-    assert!(own.0.is_settled(), "{:?}", own.0.status());
 }
 
 #[test]

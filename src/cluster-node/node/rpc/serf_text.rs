@@ -1,5 +1,5 @@
-//! Parses the log lines and join errors of a `serf agent`, and of a `gossipd` up to version 0.1.0c. These report no
-//! typed problems. No other module reads gossip's sentences.
+//! Parses the log lines and join errors of a `serf agent`, which reports no typed problems. No other module reads
+//! gossip's sentences.
 
 use gossip::problem::{Cause, JoinFailure, Problem};
 

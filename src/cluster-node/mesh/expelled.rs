@@ -4,23 +4,17 @@
 //! time in seconds since 1970, the name of the node that expelled it, and the name of the expelled node. Further fields
 //! are from a later version, and are ignored.
 
-mod legacy_sync;
-
 use std::collections::BTreeSet;
 use std::fmt::{self, Display, Formatter};
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
-use sha2::{Digest, Sha256};
 
 use crate::identity::NodeId;
 use crate::wg_key::WgKey;
 
 /// Maximum number of identities in the list: each member is compared with all of them.
 pub const MAX_ENTRIES: usize = 1000;
-
-/// The gossip tag with the digest of the identities that a node refuses.
-pub const TAG: &str = "x";
 
 /// The identity of an expelled node.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
@@ -132,19 +126,8 @@ impl Expelled {
         self.0.is_empty()
     }
 
-    /// The digest of this set: the number of identities, and a prefix of the hash of their ids. Two nodes compare their
-    /// digests to see whether they refuse the same identities. `None` if the set is empty.
-    pub fn digest(&self) -> Option<String> {
-        if self.is_empty() {
-            return None;
-        }
-
-        let mut ids: Vec<&str> = self.0.iter().map(|one| one.node_id.as_str()).collect();
-        ids.sort_unstable();
-        let hash = Sha256::digest(ids.join(" "));
-        // The first 24 bits of the hash.
-        let part = hash.first_chunk().map_or(0, |part| u32::from_be_bytes(*part) >> 8);
-        Some(format!("{:03x}{part:06x}", ids.len()))
+    pub fn ids(&self) -> BTreeSet<&NodeId> {
+        self.0.iter().map(|one| &one.node_id).collect()
     }
 }
 
@@ -154,7 +137,7 @@ mod tests {
     use crate::Identity;
 
     /// The expulsion of the node with the identity that follows from `seed`.
-    pub(super) fn expulsion(seed: u16) -> Expulsion {
+    fn expulsion(seed: u16) -> Expulsion {
         let [high, low] = seed.to_be_bytes();
         let mut bytes = [high; 32];
         bytes[0] = low;

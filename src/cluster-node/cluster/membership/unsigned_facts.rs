@@ -1,5 +1,5 @@
-//! The facts from the time of legacy nodes that are in no statement. Members store them, and pass them on in their
-//! reports. They are not signed, because they only make a node more careful.
+//! The facts about keys and members that are in no statement. Members store them, and pass them on in their reports.
+//! They are not signed, because they only make a node more careful.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,23 +11,24 @@ use mesh::keyring::Fingerprint;
 /// Maximum number of superseded keys that are remembered. Each was once in the configuration of a node.
 const MAX_KEYS: usize = 32;
 
-/// The superseded keys that no statement names, and the versions of the nodes that have been legacy nodes.
+/// The superseded keys that no statement names, and the nodes that have run `serf agent`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
-pub(super) struct LegacyPast {
+pub(super) struct UnsignedFacts {
     keys: BTreeSet<Fingerprint>,
     nodes: BTreeMap<NodeId, Sighting>,
 }
 
-/// Whether a node was a legacy node when a member last saw it alive. Of two sightings, the later one compares as
+/// Whether a node ran `serf agent` when a member last saw it alive. Of two sightings, the later one compares as
 /// greater.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 struct Sighting {
     /// When the node was first seen in this state, in seconds since 1970.
     since: u64,
-    legacy: bool,
+    #[serde(rename = "legacy")]
+    runs_serf: bool,
 }
 
-impl LegacyPast {
+impl UnsignedFacts {
     pub fn is_empty(&self) -> bool {
         self.keys.is_empty() && self.nodes.is_empty()
     }
@@ -42,25 +43,25 @@ impl LegacyPast {
         }
     }
 
-    /// Whether `node` was a legacy node when it was last seen.
-    pub fn is_legacy(&self, node: &NodeId) -> bool {
-        self.nodes.get(node).is_some_and(|sighting| sighting.legacy)
+    /// Whether `node` ran `serf agent` when it was last seen.
+    pub fn runs_serf(&self, node: &NodeId) -> bool {
+        self.nodes.get(node).is_some_and(|sighting| sighting.runs_serf)
     }
 
-    /// Records whether the live `node` is a legacy node. Returns whether that is a change.
-    pub fn see(&mut self, node: &NodeId, legacy: bool, unix_secs: u64) -> bool {
-        let is_change = self.is_legacy(node) != legacy;
+    /// Records whether the live `node` runs `serf agent`. Returns whether that is a change.
+    pub fn see(&mut self, node: &NodeId, runs_serf: bool, unix_secs: u64) -> bool {
+        let is_change = self.runs_serf(node) != runs_serf;
         if is_change {
             // The new sighting must be later than the last one, even if the clock is behind.
             let earliest = self.nodes.get(node).map_or(0, |last| last.since.saturating_add(1));
             let since = unix_secs.max(earliest);
-            self.nodes.insert(node.clone(), Sighting { since, legacy });
+            self.nodes.insert(node.clone(), Sighting { since, runs_serf });
         }
         is_change
     }
 
     /// Adds the facts of another member, and drops those on nodes that are not members. Returns whether any changed.
-    pub fn merge(&mut self, other: LegacyPast, is_member: impl Fn(&NodeId) -> bool) -> bool {
+    pub fn merge(&mut self, other: UnsignedFacts, is_member: impl Fn(&NodeId) -> bool) -> bool {
         let before = self.clone();
         for key in other.keys {
             self.add_key(key);

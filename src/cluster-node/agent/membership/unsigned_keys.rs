@@ -1,4 +1,4 @@
-//! Older versions changed the cluster's key without signed statements. This adds such a change to the membership.
+//! Adds to the membership a change of the key that has no statement, because a version before 0.1.0c has made it.
 
 use cluster::membership::{Secret, Stored};
 use node::state::{local_node, membership_file, serf_config};
@@ -7,15 +7,15 @@ use node::{Failure, Node, Paths};
 /// If an older version has changed the key, adds the cluster's first key and the resulting key to `stored`. `primary`
 /// is the keyring's primary key.
 pub(super) fn recall(paths: &Paths, node: &Node, primary: &Secret, stored: &mut Stored) -> Result<(), Failure> {
-    if node.legacy_key.is_empty() {
+    if node.unsigned_key.is_empty() {
         return Ok(());
     }
     let configured = serf_config::gossip_key(&node.config).ok().and_then(|key| Secret::new(&key));
     let Some(configured) = configured else { return Ok(()) };
 
     let fingerprint = configured.fingerprint();
-    if node.legacy_key == primary.fingerprint().to_string() {
-        stored.recall_legacy_key(primary, fingerprint);
+    if node.unsigned_key == primary.fingerprint().to_string() {
+        stored.recall_unsigned_key(primary, fingerprint);
     }
 
     // The configured key was the cluster's first key if the keyring was made from it, and no longer has it. If the
