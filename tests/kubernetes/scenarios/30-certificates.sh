@@ -1,8 +1,7 @@
-# Nodes whose certificates have 45 days left say so, and restart k3s by themselves. A server waits for the servers' lock.
+# Nodes whose certificates have 45 days left say so, and restart k3s by themselves.
 # shellcheck shell=bash disable=SC2154
 
 server_files=$LAB_STATE/node1/rancher
-lock=(configmap clusteros-k3s-restart --namespace=kube-system)
 
 # `agent_says K TEXT` succeeds if the log of node K's node-agent has TEXT.
 agent_says() { grep -F "$2" "$LAB_STATE/node$1/log/node-agent.log"; }
@@ -48,18 +47,11 @@ nodes_renew() {
     server=$(unit 1 k3s pid) agent=$(unit 2 k3s pid) || return
     server_pods=$(web_pids 1) || return
     agent_pods=$(web_pids 2) || return
-    kube create "${lock[@]}" --from-literal=holder=other || return
 
     on 1 initctl start node-agent || return
     on 2 initctl start node-agent || return
-    within "$generous" agent_says 1 'the server other restarts its k3s first' ||
-        because "node1 does not wait: $(agent_says 1 k3s)" || return
     renews 2 "$agent" "$agent_pods" || return
-    [ "$(unit 1 k3s pid)" = "$server" ] || because "node1 has restarted k3s without the lock" || return
-
-    kube patch "${lock[@]}" --patch='{"data": {"holder": ""}}' || return
     renews 1 "$server" "$server_pods" || return
-    [ -z "$(kube get "${lock[@]}" -o 'jsonpath={.data.holder}')" ] || because "node1 keeps the lock" || return
     eventually "$generous" all_answer 1 web
 }
 

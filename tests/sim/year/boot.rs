@@ -5,7 +5,6 @@ use std::time::Duration;
 use base::UnixTime;
 use clusteros_init::cluster::alerts::machine::Alerts;
 use clusteros_init::cluster::alerts::view::Presence;
-use clusteros_init::k3s_policy::renewal::Renewal;
 use clusteros_init::upkeep::judge::Judge;
 use clusteros_init::upkeep::lease::Register;
 use clusteros_init::upkeep::settings::change::State;
@@ -144,7 +143,6 @@ impl World {
             install: None,
             evidence: Judge::until(Time::MAX),
             is_first: false,
-            renewal: Renewal::default(),
         });
         if matches!(machine.system().status, UpgradeStatus::Pending(_)) {
             self.discard_image(at);

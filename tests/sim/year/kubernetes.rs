@@ -7,8 +7,7 @@ use clusteros_init::base::rng::Rng;
 use clusteros_init::k3s_policy::condition::Condition;
 use clusteros_init::k3s_policy::removal::quorum::{self, EtcdMember};
 use clusteros_init::k3s_policy::renewal::certificates::{Certificate, Certificates, Validity};
-use clusteros_init::k3s_policy::renewal::legacy_lock::{Cluster, Lock};
-use clusteros_init::k3s_policy::renewal::{Facts, Step, Surroundings};
+use clusteros_init::k3s_policy::renewal::{self, Facts, Step, Surroundings};
 use clusteros_init::k3s_policy::{Role, api};
 use clusteros_init::upkeep::lease::{Reason, Urgency};
 use clusteros_init::upkeep::upgrade::pod_evidence::{Observation, Pods};
@@ -34,11 +33,8 @@ impl Surroundings for Reach<'_> {
         true
     }
 
-    fn cluster(&mut self) -> base::Result<Cluster> {
-        let down = self.world.servers().filter(|server| !self.world.serves(*server, self.at));
-        let servers_down = down.map(|server| NAMES[server].to_owned()).collect();
-        let cluster = Cluster { lock: self.world.renewal_lock.clone(), servers_down };
-        if self.world.is_ready(self.at) { Ok(cluster) } else { Err("no answer".into()) }
+    fn ask_kubernetes(&mut self) -> base::Result<()> {
+        if self.world.is_ready(self.at) { Ok(()) } else { Err("no answer".into()) }
     }
 
     fn take_lease(&mut self, is_overdue: bool) -> base::Result<()> {
@@ -193,30 +189,17 @@ impl World {
         let since_boot = self.uptime(at);
         let (disk, _, agent) = self.machines[at].parts();
         let certificates = &disk.certificates.clone();
-        let mut renewal = std::mem::take(&mut agent.renewal);
-        let facts = Facts {
-            name: NAMES[at],
-            role,
-            certificates,
-            attempt: disk.renewal,
-            now: UnixTime::from_secs(now),
-            since_boot: Time::from_secs(since_boot),
-        };
-        let step = renewal.step(&facts, &mut Reach { world: self, at });
+        let facts = Facts { role, certificates, attempt: disk.renewal, now: UnixTime::from_secs(now) };
+        let step = renewal::step(&facts, &mut Reach { world: self, at });
 
-        let (disk, _, agent) = self.machines[at].parts();
-        agent.renewal = renewal;
+        let (disk, ..) = self.machines[at].parts();
         match step {
             Step::Idle | Step::Wait(_) => {}
-            Step::Restart { lock, attempt } => {
+            Step::Restart(attempt) => {
                 disk.renewal = Some(attempt);
-                if lock.is_some() {
-                    self.renewal_lock = Lock { holder: Some(NAMES[at].to_owned()), version: Some(now.to_string()) };
-                }
                 self.restart_k3s(at, Cause::Renewal);
                 self.after(at, Timer::Renewal, 90..120);
             }
-            Step::Release(_) => self.renewal_lock.holder = None,
             Step::Finish => disk.renewal = None,
         }
     }

@@ -6,8 +6,8 @@ use clusteros_init::cluster::alerts::message::Health;
 use clusteros_init::cluster::alerts::smart::FailingDisks;
 use clusteros_init::cluster::alerts::view::Presence;
 use clusteros_init::findings::boot::{Boot, Boots};
+use clusteros_init::k3s_policy::renewal::Attempt;
 use clusteros_init::k3s_policy::renewal::certificates::Certificates;
-use clusteros_init::k3s_policy::renewal::{Attempt, Renewal};
 use clusteros_init::upkeep::judge::Judge;
 use clusteros_init::upkeep::lease::Register;
 use clusteros_init::upkeep::settings::change::State;
@@ -125,7 +125,6 @@ pub struct Agent {
     pub evidence: Judge,
     /// Whether it has found that no other machine has soaked its image.
     pub is_first: bool,
-    pub renewal: Renewal,
 }
 
 pub struct Rollout {

@@ -7,7 +7,6 @@ use std::ops::Range;
 use base::UnixTime;
 use clusteros_init::base::rng::{Rng, SplitMix64};
 use clusteros_init::cluster::alerts::view::Presence;
-use clusteros_init::k3s_policy::renewal::legacy_lock::Lock;
 use clusteros_init::units::logs::line::stamp;
 use clusteros_init::upkeep::upgrade::{BootEntry, Version};
 
@@ -77,7 +76,6 @@ pub struct World {
     pub releases: BTreeMap<Version, (Quality, u64)>,
     /// The versions of cluster.yaml that the owner has published.
     pub edits: Vec<Published>,
-    pub renewal_lock: Lock,
     pub audit: Audit,
     pub inbox: Inbox,
     /// The names of the guests, by their keys.
@@ -107,7 +105,6 @@ impl World {
             machines: Vec::new(),
             releases: BTreeMap::from([(version.clone(), (Quality::Good, START))]),
             edits: Vec::new(),
-            renewal_lock: Lock::default(),
             audit: Audit::default(),
             inbox: Inbox::default(),
             guests: BTreeMap::new(),

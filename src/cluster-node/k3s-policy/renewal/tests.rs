@@ -1,18 +1,15 @@
-//! Simulates three servers around the expiry of their certificates. In each tick all three get the same answer from
-//! Kubernetes before any of them acts, so they race for the lock. A certificate is valid for 365 days: its renewal is
-//! due on day 305, and urgent on day 351.
+//! Simulates three servers around the expiry of their certificates. A certificate is valid for 365 days: its renewal is
+//! due on day 305, and urgent on day 351. `tests/sim/year` has the real lease.
 
 use super::certificates::{Certificate, Certificates, DAY, Validity};
-use super::legacy_lock::{Cluster, Lock};
-use super::{Attempt, Facts, Obstacle, Renewal, Step, Surroundings};
+use super::{Attempt, Facts, Obstacle, Step, Surroundings, step};
 use crate::Role;
+use base::UnixTime;
 use base::rng::{Rng, SplitMix64};
-use base::{Time, UnixTime};
 
 const DAY_SECS: u64 = DAY.as_secs();
 const TICK_SECS: u64 = 300;
 const ISSUED: u64 = 20_000 * DAY_SECS;
-const NAMES: [&str; 3] = ["a", "b", "c"];
 
 fn issued(at: u64) -> Certificate {
     let at = UnixTime::from_secs(at);
@@ -21,11 +18,9 @@ fn issued(at: u64) -> Certificate {
 
 #[derive(Default)]
 struct Server {
-    renewal: Renewal,
     certificates: Certificates,
     attempt: Option<Attempt>,
     clock_ahead_secs: u64,
-    is_off: bool,
     /// When its k3s is up again.
     up_at: u64,
     renews_nothing: bool,
@@ -35,7 +30,16 @@ struct Server {
 
 struct Answers {
     is_clock_confirmed: bool,
-    cluster: base::Result<Cluster>,
+    kubernetes: base::Result<()>,
+    lease: base::Result<()>,
+    /// Whether etcd would lose its quorum without this node.
+    is_needed: bool,
+}
+
+impl Answers {
+    fn good() -> Answers {
+        Answers { is_clock_confirmed: true, kubernetes: Ok(()), lease: Ok(()), is_needed: false }
+    }
 }
 
 impl Surroundings for Answers {
@@ -43,14 +47,18 @@ impl Surroundings for Answers {
         self.is_clock_confirmed
     }
 
-    fn cluster(&mut self) -> base::Result<Cluster> {
-        self.cluster.clone()
+    fn ask_kubernetes(&mut self) -> base::Result<()> {
+        self.kubernetes.clone()
+    }
+
+    fn take_lease(&mut self, is_overdue: bool) -> base::Result<()> {
+        if self.is_needed && !is_overdue { Err("no spare server".into()) } else { self.lease.clone() }
     }
 }
 
 struct World {
     servers: [Server; 3],
-    lock: Lock,
+    has_spare: bool,
     now: u64,
     rng: SplitMix64,
 }
@@ -58,75 +66,40 @@ struct World {
 impl World {
     fn new(seed: u64) -> World {
         let certificates = || Certificates { leaves: vec![issued(ISSUED)], authorities: Vec::new() };
-        let servers = NAMES.map(|_| Server { certificates: certificates(), ..Server::default() });
-        World { servers, lock: Lock::default(), now: ISSUED + 300 * DAY_SECS, rng: SplitMix64(seed) }
-    }
-
-    /// Writes the lock as the API does: only if it still is as it was `read`. Returns whether that succeeded.
-    fn change_lock(&mut self, read: &Lock, holder: Option<&str>) -> bool {
-        let is_unchanged = read.version == self.lock.version;
-        if is_unchanged {
-            self.lock = Lock { holder: holder.map(str::to_owned), version: Some(self.rng.next().to_string()) };
-        }
-        is_unchanged
+        let servers = std::array::from_fn(|_| Server { certificates: certificates(), ..Server::default() });
+        World { servers, has_spare: true, now: ISSUED + 300 * DAY_SECS, rng: SplitMix64(seed) }
     }
 
     fn run_until(&mut self, day: u64) {
         while self.now < ISSUED + day * DAY_SECS {
             self.now += TICK_SECS;
-            // A restarting server is not listed as down, as if Kubernetes had not noticed yet. So only the lock keeps
-            // another server from restarting at the same time.
-            let off = NAMES.iter().zip(&self.servers).filter(|(_, server)| server.is_off);
-            let cluster =
-                Cluster { lock: self.lock.clone(), servers_down: off.map(|(name, _)| (*name).to_owned()).collect() };
-            for at in 0..NAMES.len() {
-                self.turn(at, &cluster);
+            for at in 0..self.servers.len() {
+                self.turn(at);
             }
         }
     }
 
     /// Lets the server with the index `at` decide and perform one step.
-    fn turn(&mut self, at: usize, cluster: &Cluster) {
-        let server = &mut self.servers[at];
+    fn turn(&mut self, at: usize) {
         let time = self.now;
-        if server.is_off || server.up_at > time {
+        let is_held = self.servers.iter().any(|server| server.up_at > time);
+        let server = &mut self.servers[at];
+        if server.up_at > time {
             return;
         }
 
-        // node-agent is restarted now and then.
-        if self.rng.next().is_multiple_of(50) {
-            server.renewal = Renewal::default();
-        }
-
         let now = UnixTime::from_secs(time + server.clock_ahead_secs);
-        let certificates = &server.certificates;
-        let attempt = server.attempt;
-        let facts = Facts {
-            name: NAMES[at],
-            role: Role::Server,
-            certificates,
-            attempt,
-            now,
-            since_boot: Time::from_secs(time),
+        let facts = Facts { role: Role::Server, certificates: &server.certificates, attempt: server.attempt, now };
+        let mut answers = Answers {
+            is_clock_confirmed: server.clock_ahead_secs < 3600,
+            kubernetes: if self.rng.next().is_multiple_of(10) { Err("timeout".into()) } else { Ok(()) },
+            lease: if is_held { Err("held".into()) } else { Ok(()) },
+            is_needed: !self.has_spare,
         };
-
-        let answer = if self.rng.next().is_multiple_of(10) { Err("timeout".into()) } else { Ok(cluster.clone()) };
-        let mut answers = Answers { is_clock_confirmed: server.clock_ahead_secs < 3600, cluster: answer };
-        match server.renewal.step(&facts, &mut answers) {
+        match step(&facts, &mut answers) {
             Step::Idle | Step::Wait(_) => {}
             Step::Finish => server.attempt = None,
-            Step::Release(lock) => drop(self.change_lock(&lock, None)),
-            Step::Restart { lock, attempt } => {
-                if let Some(lock) = lock {
-                    if !self.change_lock(&lock, Some(NAMES[at])) {
-                        return;
-                    }
-                    // node-agent may die after it has taken the lock.
-                    if self.rng.next().is_multiple_of(4) {
-                        return;
-                    }
-                }
-
+            Step::Restart(attempt) => {
                 assert!(self.servers.iter().all(|other| other.up_at <= time), "two servers restart at once");
                 let server = &mut self.servers[at];
                 server.attempt = Some(attempt);
@@ -154,7 +127,6 @@ fn servers_restart_once_and_one_at_a_time() {
 
         world.run_until(307);
         assert!(world.restarts().iter().all(|days| matches!(days, [304 | 305])), "{:?}", world.restarts());
-        assert_eq!(world.lock.holder, None);
         for server in &world.servers {
             assert_eq!(server.attempt, None);
         }
@@ -162,12 +134,11 @@ fn servers_restart_once_and_one_at_a_time() {
 }
 
 #[test]
-fn a_lock_holder_that_is_off_delays_the_others_until_the_renewal_is_urgent() {
+fn servers_without_a_spare_wait_until_the_renewal_is_urgent() {
     let mut world = World::new(1);
-    world.servers[2].is_off = true;
-    world.change_lock(&Lock::default(), Some("c"));
+    world.has_spare = false;
     world.run_until(370);
-    assert_eq!(world.restarts(), [&[351][..], &[351], &[]]);
+    assert_eq!(world.restarts(), [[351]; 3]);
 }
 
 #[test]
@@ -186,7 +157,6 @@ fn a_restart_that_renews_nothing_is_repeated_ever_more_rarely() {
     world.servers[0].renews_nothing = true;
     world.run_until(430);
     assert_eq!(world.restarts(), [&[305, 306, 308, 312, 320, 336, 368][..], &[305], &[305]]);
-    assert_eq!(world.lock.holder, None);
 }
 
 #[test]
@@ -209,22 +179,33 @@ fn an_agent_restarts_while_a_server_answers_or_after_the_expiry() {
     let certificates = Certificates { leaves: vec![issued(ISSUED)], authorities: Vec::new() };
     let step = |day: u64, attempt, answer| {
         let now = UnixTime::from_secs(ISSUED + day * DAY_SECS);
-        let facts =
-            Facts { name: "d", role: Role::Agent, certificates: &certificates, attempt, now, since_boot: Time::ZERO };
-        Renewal::default().step(&facts, &mut Answers { is_clock_confirmed: true, cluster: answer })
+        let facts = Facts { role: Role::Agent, certificates: &certificates, attempt, now };
+        step(&facts, &mut Answers { kubernetes: answer, ..Answers::good() })
     };
     let refused = || Err("refused".into());
 
     assert_eq!(step(304, None, refused()), Step::Idle);
     assert_eq!(step(360, None, refused()), Step::Wait(Obstacle::NoAnswer("refused".into())));
-    let found = step(305, None, Ok(Cluster::default()));
-    assert!(matches!(found, Step::Restart { lock: None, .. }), "{found:?}");
+    let found = step(305, None, Ok(()));
+    assert!(matches!(found, Step::Restart(_)), "{found:?}");
     let found = step(365, None, refused());
-    assert!(matches!(found, Step::Restart { lock: None, .. }), "{found:?}");
+    assert!(matches!(found, Step::Restart(_)), "{found:?}");
 
     // The clock was ten years ahead at the last attempt.
     let issue_time = UnixTime::from_secs(ISSUED);
     let future = Attempt { at: issue_time + DAY * 3650, expiry: issue_time + DAY * 365, count: 1 };
-    let found = step(305, Some(future), Ok(Cluster::default()));
-    assert!(matches!(found, Step::Restart { .. }), "{found:?}");
+    let found = step(305, Some(future), Ok(()));
+    assert!(matches!(found, Step::Restart(_)), "{found:?}");
+}
+
+#[test]
+fn a_server_keeps_its_attempt_until_kubernetes_answers() {
+    let certificates = Certificates { leaves: vec![issued(ISSUED)], authorities: Vec::new() };
+    let now = UnixTime::from_secs(ISSUED);
+    let attempt = Some(Attempt { at: now, expiry: now + DAY * 60, count: 1 });
+    let facts = Facts { role: Role::Server, certificates: &certificates, attempt, now };
+
+    let mut refused = Answers { kubernetes: Err("refused".into()), ..Answers::good() };
+    assert_eq!(step(&facts, &mut refused), Step::Wait(Obstacle::NoAnswer("refused".into())));
+    assert_eq!(step(&facts, &mut Answers::good()), Step::Finish);
 }

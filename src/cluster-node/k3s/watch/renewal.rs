@@ -1,4 +1,4 @@
-//! Reads the certificates of k3s, and performs the steps of [`Renewal`].
+//! Reads the certificates of k3s, and performs the steps of [`renewal::step`].
 
 use std::fmt::Display;
 use std::fs;
@@ -18,8 +18,7 @@ use k3s_policy::Role;
 use k3s_policy::certificates::Certificates;
 use k3s_policy::drain::requests;
 use k3s_policy::facts::DATA_DIR;
-use k3s_policy::renewal::legacy_lock::{self, Cluster, Lock};
-use k3s_policy::renewal::{Attempt, Facts, Obstacle, Renewal, Step, Surroundings};
+use k3s_policy::renewal::{self, Attempt, Facts, Step, Surroundings};
 use node::state::stored::K3S_RENEWAL;
 use node::{Paths, files};
 use upkeep::lease::{Reason, Urgency};
@@ -39,37 +38,25 @@ fn certificates(paths: &Paths, role: Role) -> Certificates {
 }
 
 /// Performs the next step, while k3s is up. Returns the time until the next call, and a warning if the renewal waits.
-pub(super) fn advance(
-    paths: &Paths,
-    config: &Config,
-    role: Role,
-    renewal: &mut Renewal,
-    checks: RunChecks,
-) -> (Duration, Option<String>) {
+pub(super) fn advance(paths: &Paths, config: &Config, role: Role, checks: RunChecks) -> (Duration, Option<String>) {
     let api = if role == Role::Server { Api::of_admin(paths, config) } else { Api::of_kubelet(paths, config) };
     let Ok(Some(api)) = api else { return (LONG_INTERVAL, None) };
 
     let certificates = certificates(paths, role);
     let now = node::clock::unix_time();
     let attempt = K3S_RENEWAL.intact(paths);
-    let facts =
-        Facts { name: &api.node, role, certificates: &certificates, attempt, now, since_boot: node::clock::uptime() };
+    let facts = Facts { role, certificates: &certificates, attempt, now };
     // Any trial of an earlier restart is over or has failed. So a lease that this node still holds for the certificates
     // is no longer needed.
     lease::release(paths, Reason::Certificates);
 
-    let mut performer = Performer { paths, config, role, api: &api, checks };
+    let mut performer = Performer { paths, config, api: &api, checks };
     let unable =
         |cause: &dyn Display| Some(format!("unable to renew the certificates of k3s yet: {cause}; trying again"));
-    match renewal.step(&facts, &mut performer) {
+    match renewal::step(&facts, &mut performer) {
         Step::Idle => (LONG_INTERVAL, None),
-        Step::Wait(obstacle @ Obstacle::Locked(_)) => (SHORT_INTERVAL, unable(&obstacle)),
         Step::Wait(obstacle) => (RETRY_INTERVAL, unable(&obstacle)),
-        Step::Release(lock) => match performer.set_holder(&lock, None) {
-            Ok(()) => (SHORT_INTERVAL, None),
-            Err(cause) => (SHORT_INTERVAL, unable(&cause)),
-        },
-        Step::Restart { lock, attempt } => match performer.restart(lock.as_ref(), attempt) {
+        Step::Restart(attempt) => match performer.restart(attempt) {
             Ok(()) => {
                 let expiry = certificates.oldest(now).map(|leaf| leaf.expiry(now)).unwrap_or_default();
                 info!("restarting k3s to renew its certificates: {expiry}; pods keep running");
@@ -91,20 +78,12 @@ pub(super) fn advance(
 struct Performer<'a> {
     paths: &'a Paths,
     config: &'a Config,
-    role: Role,
     api: &'a Api,
     checks: RunChecks,
 }
 
 impl Performer<'_> {
-    fn set_holder(&self, lock: &Lock, holder: Option<&str>) -> base::Result<()> {
-        self.api.send(&lock.change(holder), deadline()).context("the servers' lock")
-    }
-
-    fn restart(&self, lock: Option<&Lock>, attempt: Attempt) -> base::Result<()> {
-        if let Some(lock) = lock {
-            self.set_holder(lock, Some(&self.api.node))?;
-        }
+    fn restart(&self, attempt: Attempt) -> base::Result<()> {
         let path = self.paths.k3s_renewal();
         K3S_RENEWAL.write(self.paths, &attempt).context(path.display())?;
         restart::begin(self.paths, self.config, Reason::Certificates, self.checks).map(drop)
@@ -122,17 +101,12 @@ impl Surroundings for Performer<'_> {
         lease::take(self.paths, self.config, Reason::Certificates, urgency).map(drop).map_err(base::Error::new)
     }
 
-    fn cluster(&mut self) -> base::Result<Cluster> {
-        if self.role == Role::Agent {
-            self.api.send(&requests::read_node(&self.api.node), deadline())?;
-            return Ok(Cluster::default());
-        }
-        let locks = self.api.list(&legacy_lock::read(), deadline())?;
-        Ok(Cluster::of(locks.first(), &self.api.list(&requests::nodes(), deadline())?))
+    fn ask_kubernetes(&mut self) -> base::Result<()> {
+        Ok(self.api.send(&requests::read_node(&self.api.node), deadline())?)
     }
 }
 
-/// The interval between checks while k3s starts, or a server restarts. It also precedes the first check.
+/// The interval between checks while k3s starts. It also precedes the first check.
 pub(super) const SHORT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The interval between checks at rest.

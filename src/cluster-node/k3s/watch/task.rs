@@ -12,7 +12,6 @@ use crate::installation::enabled_role;
 use crate::{RunChecks, lease, legacy_starts, restart, transition};
 use config::Config;
 use k3s_policy::Role;
-use k3s_policy::renewal::Renewal;
 use node::supervisor::ActiveState;
 use node::task::{self, Task};
 use node::{Host, Paths, supervisor};
@@ -24,12 +23,11 @@ const TRIAL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Runs for ever. A warning is logged once, as long as it stays the same.
 pub async fn watch(paths: Paths, checks: RunChecks) {
-    task::repeat(paths, Watch { checks, renewal: Renewal::default(), interval: SHORT_INTERVAL, logged: None }).await;
+    task::repeat(paths, Watch { checks, interval: SHORT_INTERVAL, logged: None }).await;
 }
 
 struct Watch {
     checks: RunChecks,
-    renewal: Renewal,
     /// The time until the next check.
     interval: Duration,
     /// The warning of the last check.
@@ -52,7 +50,7 @@ impl Task for Watch {
     fn look(&mut self, host: &Host) {
         let Some(config) = host.config_or_warn() else { return };
         let Some(role) = enabled_role(config) else { return };
-        let (interval, warning) = check(&host.paths, config, role, &mut self.renewal, self.checks);
+        let (interval, warning) = check(&host.paths, config, role, self.checks);
 
         if let Some(text) = &warning
             && warning != self.logged
@@ -65,16 +63,10 @@ impl Task for Watch {
 }
 
 /// Returns the time until the next check, and a warning.
-fn check(
-    paths: &Paths,
-    config: &Config,
-    role: Role,
-    renewal: &mut Renewal,
-    checks: RunChecks,
-) -> (Duration, Option<String>) {
+fn check(paths: &Paths, config: &Config, role: Role, checks: RunChecks) -> (Duration, Option<String>) {
     legacy_starts::seal_record(paths);
     let Some((reason, trial)) = restart::advance(paths, config, checks) else {
-        return tend(paths, config, role, renewal, checks);
+        return tend(paths, config, role, checks);
     };
     let has_failed = trial.is_some_and(|trial| trial.has_failed);
     let is_on_trial = trial.is_some() && !has_failed;
@@ -85,24 +77,18 @@ fn check(
     // The trial is over or has failed. The lease is released, since a repair may need it. Other nodes still postpone
     // the same restart, because this node reports its failure.
     lease::release(paths, reason);
-    let (interval, warning) = tend(paths, config, role, renewal, checks);
+    let (interval, warning) = tend(paths, config, role, checks);
     (if has_failed { SHORT_INTERVAL } else { interval }, warning)
 }
 
 /// Does what the state of the unit k3s calls for. Returns the time until the next check, and a warning.
-fn tend(
-    paths: &Paths,
-    config: &Config,
-    role: Role,
-    renewal: &mut Renewal,
-    checks: RunChecks,
-) -> (Duration, Option<String>) {
+fn tend(paths: &Paths, config: &Config, role: Role, checks: RunChecks) -> (Duration, Option<String>) {
     match supervisor::state("k3s") {
         Some(ActiveState::Active) => {
             if role == Role::Agent {
                 transition::watch_servers(paths, config);
             }
-            renewal::advance(paths, config, role, renewal, checks)
+            renewal::advance(paths, config, role, checks)
         }
         Some(ActiveState::Activating | ActiveState::Deactivating) => {
             (SHORT_INTERVAL, clock::clock_obstacle(paths, config))
