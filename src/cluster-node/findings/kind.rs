@@ -31,7 +31,7 @@ macro_rules! kinds {
 kinds! {
     /// A member is off, or cannot be reached.
     Missing = "missing",
-    /// A living member does not answer, or an older one fails its health check.
+    /// A living member does not answer, or fails its health check without a finding.
     Unhealthy = "unhealthy",
     /// A member has joined.
     NewMember = "new_member",

@@ -5,7 +5,7 @@ use std::{fs, thread};
 
 use crate::machine::site::Site;
 use crate::machine::{Machine, Outcome, await_connected, eventually, image, no_machines, release, succeeded};
-use crate::released::{V0_2_0, no_releases, programs};
+use crate::released::{no_releases, programs};
 use crate::unattended::{is_refused, logs_in};
 use kit::need;
 
@@ -13,10 +13,10 @@ const VERSIONS: &str = "/var/lib/cluster-os/cluster-config.json";
 
 /// An image with the programs of 0.2.0. The stand-in for `/init` writes the state and the units in the format of this
 /// version, so the image's script rewrites them for 0.2.0.
-pub fn image_of_0_2_0() -> String {
+fn image_of_0_2_0() -> String {
     let rewrite = r#"sed -i 's/^{/{"has_new_k3s":false,/' run/appliance/config/state.json
 sed -i '/^.unit.upgrade-soak/,$d' etc/cluster-os/units.d/40-upgrade.toml"#;
-    image::with_programs(&V0_2_0.and_then(programs).expect("the releases")) + rewrite
+    image::with_programs(&programs("0.2.0").expect("the releases")) + rewrite
 }
 
 /// Waits until the machines are connected, and the key `a` logs in to each.
@@ -237,38 +237,27 @@ fn a_firewall_under_which_the_peers_are_lost_is_not_passed_on() {
 
 /// Tags: released
 #[test]
-fn a_machine_of_0_2_0_blocks_ecdsa_signatures_and_keeps_new_keys_after_a_rollback() {
+fn a_machine_of_0_2_0_keeps_the_keys_of_its_failed_trial() {
     need!(no_machines().or_else(no_releases));
     let site = Site::new();
-    site.laptop.run("ssh-keygen -q -t ecdsa -N '' -C c -f c");
     let mut plan = site.plan(2).settings("network: {address: 203.0.113.2/24}");
     plan.image = image_of_0_2_0();
     let machines = [site.plan(1).start(), plan.start()];
     let [new, old] = &machines;
     await_ready(&site, &machines);
 
-    succeeded("adding keys", share(&site, "a", new, &["a", "b", "c"], ""));
+    succeeded("adding keys", share(&site, "a", new, &["a", "b"], ""));
     await_applied(old, 1);
-    eventually("both answer", || new.shell("node-agent nodes").0 == Some(0));
-    assert_refused(share(&site, "c", new, &["c"], ""), "upgrade n2 first");
 
     // Publishes an image whose trial never ends.
-    let publish_signed_by = |key: &str| {
-        release::publish(
-            &site.shared,
-            "2",
-            r#"sed -i 's/"applianced", "trial-boot"/"sleep", "1d"/' etc/cluster-os/units.d/40-*"#,
-        );
-        let file = site.shared.join("new.upgrade");
-        site.laptop.run(&format!(
-            "ssh-keygen -q -Y sign -n clusteros-upgrade -f {key} <{0} >sig && cat sig >>{0}",
-            file.display()
-        ));
-    };
-
-    publish_signed_by("c");
-    assert_refused(new.shell("node-agent upgrade --all /shared/new.upgrade"), "the image of n2 verifies only");
-    publish_signed_by("a");
+    release::publish(
+        &site.shared,
+        "2",
+        r#"sed -i 's/"applianced", "trial-boot"/"sleep", "1d"/' etc/cluster-os/units.d/40-*"#,
+    );
+    let file = site.shared.join("new.upgrade");
+    site.laptop
+        .run(&format!("ssh-keygen -q -Y sign -n clusteros-upgrade -f a <{0} >sig && cat sig >>{0}", file.display()));
     old.run("node-agent upgrade /shared/new.upgrade");
     old.power_off();
     old.power_on();

@@ -1,4 +1,5 @@
-//! Tests clusters of this version and the released ones. `$RELEASES/VERSION` has the programs of each.
+//! Tests clusters of this version and the last release, and the way up from older ones. `$RELEASES/VERSION` has the
+//! programs of each.
 //!
 //! Tags: released
 
@@ -7,7 +8,6 @@ use std::path::PathBuf;
 use serde_json::Value;
 
 use crate::cluster::{CONVERGENCE, Cluster};
-use crate::history::compact;
 use crate::keys::OLD;
 use crate::membership::{invitation, restart_with};
 use crate::namespaces::{Node, no_wireguard};
@@ -18,9 +18,8 @@ use kit::{EVENTUALLY, wait_until, within};
 
 const V0_1_0A: Option<&str> = Some("0.1.0a");
 const V0_1_0B: Option<&str> = Some("0.1.0b");
-const V0_1_0C: Option<&str> = Some("0.1.0c");
-pub const V0_2_0: Option<&str> = Some("0.2.0");
-const V0_3_0: Option<&str> = Some("0.3.0");
+/// The releases before the last one.
+const OLDER: [Option<&str>; 6] = [V0_1_0A, V0_1_0B, Some("0.1.0c"), Some("0.2.0"), Some("0.3.0"), Some("0.4.0")];
 pub const LAST: Option<&str> = Some("0.4.1");
 /// The programs under test.
 const THIS: Option<&str> = None;
@@ -144,39 +143,25 @@ fn a_node_of_the_last_release_is_upgraded_and_rolled_back_with_its_files() {
 }
 
 #[test]
-fn nodes_of_every_version_take_part_in_a_rotation_by_any_of_them() {
+fn one_warning_names_the_older_nodes_until_each_is_upgraded() {
     need!(no_releases());
-    let mut cluster = cluster(&[THIS, V0_1_0A, V0_1_0B, V0_1_0C, V0_2_0, V0_3_0, LAST, THIS]);
+    let mut cluster = cluster(&[&[THIS, LAST][..], &OLDER].concat());
     let traffic = Traffic::begin(&cluster[1], &cluster[2]);
-    let mut keys = vec![OLD.1.to_owned()];
-    for by in 1..=8 {
-        cluster.run(by, &["keys", "rotate"]);
-        let key = cluster.converge(&[1, 2, 3, 4, 5, 6, 7, 8], &[]);
-        assert!(!keys.contains(&key), "{keys:?}");
-        keys.push(key);
+
+    for oldest in 3..=8 {
+        let mut names = Vec::from_iter((oldest..=8).map(|number| cluster.name(number)));
+        names.sort_unstable();
+        cluster.await_status(1, &format!("a version before 0.4.1 runs on {}; upgrade", names.join(", ")));
+        cluster.run(1, &["status", "--check"]);
+
+        install(&mut cluster, oldest, THIS);
+        cluster.converge(&[1, 2, 3, 4, 5, 6, 7, 8], &[]);
     }
+    wait_until("the warning is gone", EVENTUALLY, || !cluster[1].cli(&["status"]).1.contains("before 0.4.1"));
+
+    cluster.expel(3, 8);
+    assert_ne!(cluster.converge(&[1, 2, 3, 4, 5, 6, 7], &[8]), OLD.1);
     assert_eq!(traffic.end().1, 0, "packets were lost");
-
-    let name = cluster.name(2).to_owned();
-    drop(cluster.power_off(2));
-    wait_until("it has failed", EVENTUALLY, || peer(&cluster[1], &name)["status"] == "failed");
-    let stderr = cluster.refused(1, &["keys", "rotate"]);
-    assert!(stderr.contains(&format!("{name} is away")), "{stderr}");
-    assert!(stderr.contains("upgrade it"), "{stderr}");
-}
-
-#[test]
-fn a_node_of_0_1_0b_takes_part_in_an_expulsion_and_makes_one() {
-    need!(no_releases());
-    let cluster = cluster(&[THIS, V0_1_0B, THIS, V0_1_0B, THIS, V0_1_0B]);
-    cluster.expel(1, 3);
-    cluster.converge(&[1, 2, 4, 5, 6], &[3]);
-    cluster.expel(2, 4);
-    let key = cluster.converge(&[1, 2, 5, 6], &[3, 4]);
-    let lines = |number| kit::read(cluster.path(number, "expelled")).expect("a list").lines().count();
-    assert_eq!([1, 2, 5, 6].map(lines), [2; 4]);
-    cluster.run(5, &["keys", "rotate"]);
-    assert_ne!(cluster.converge(&[1, 2, 5, 6], &[3, 4]), key);
 }
 
 #[test]
@@ -194,7 +179,7 @@ fn a_node_of_0_1_0a_holds_up_an_expulsion_until_it_is_upgraded() {
 }
 
 #[test]
-fn an_expulsion_that_0_1_0b_left_half_done_ends_after_the_upgrade_and_lasts_through_a_roll_back() {
+fn an_expulsion_that_0_1_0b_left_half_done_ends_after_the_upgrade() {
     need!(no_releases());
 
     let mut cluster = cluster(&[V0_1_0B, V0_1_0B, V0_1_0B]);
@@ -206,11 +191,7 @@ fn an_expulsion_that_0_1_0b_left_half_done_ends_after_the_upgrade_and_lasts_thro
         install(&mut cluster, number, THIS);
     }
     wait_until("the key changes by itself", CONVERGENCE, || cluster.keyring(1) != [OLD.1]);
-    let key = cluster.converge(&[1, 2], &[3]);
-
-    install(&mut cluster, 2, V0_1_0B);
-    await_connected(&[&cluster[1], &cluster[2]]);
-    assert_eq!(cluster.keyring(2), [key]);
+    cluster.converge(&[1, 2], &[3]);
     assert_eq!(
         [1, 2].map(|number| kit::read(cluster.path(number, "expelled")).expect("a list")),
         [listed.clone(), listed]
@@ -233,129 +214,6 @@ fn a_node_of_0_1_0b_that_missed_an_expulsion_after_a_rotation_returns_by_its_upg
     away.programs = None;
     cluster.power_on(2, away);
     assert_eq!(cluster.converge(&[1, 2, 4], &[3]), key);
-}
-
-#[test]
-fn nodes_of_0_1_0c_join_rotate_and_expel() {
-    need!(no_releases());
-
-    let mut cluster = cluster(&[THIS, V0_1_0C, THIS, V0_1_0C]);
-    cluster.expel(1, 4);
-    cluster.expel(2, 3);
-    cluster.converge(&[1, 2], &[3, 4]);
-
-    for (inviter, version) in [(1, V0_1_0C), (2, THIS)] {
-        let mut node = Node::with_key(&invitation(&cluster, inviter));
-        node.programs = version.and_then(programs);
-        let new = cluster.add(node, Gossip::Ours);
-        cluster.join(new, inviter);
-        await_connected(&[&cluster[1], &cluster[2], &cluster[new]]);
-        cluster.run(new, &["keys", "rotate"]);
-    }
-
-    cluster.converge(&[1, 2, 5, 6], &[3, 4]);
-}
-
-#[test]
-fn nodes_that_are_rolled_back_to_0_1_0c_open_their_files() {
-    need!(no_releases());
-
-    let mut cluster = cluster(&[THIS, THIS, THIS]);
-    cluster.run(1, &["guest", "add", "laptop"]);
-    cluster.expel(1, 3);
-
-    for version in [V0_1_0C, THIS] {
-        let key = cluster.converge(&[1, 2], &[3]);
-        for number in [1, 2] {
-            install(&mut cluster, number, version);
-            assert!(!cluster.path(number, "membership.damaged").exists(), "{}", cluster[number].log());
-        }
-
-        assert_eq!(cluster.converge(&[1, 2], &[3]), key);
-        kit::assert_contains(cluster.run(2, &["guest", "list"]), "\nlaptop ");
-        cluster.run(2, &["keys", "rotate"]);
-    }
-}
-
-#[test]
-fn nodes_of_0_1_0c_work_with_a_compacted_record() {
-    need!(no_releases());
-
-    let mut cluster = cluster(&[THIS, THIS, THIS]);
-    cluster.run(1, &["guest", "add", "laptop"]);
-    cluster.expel(1, 3);
-    compact(&cluster, 1);
-    let key = cluster.converge(&[1, 2], &[3]);
-
-    [1, 2].into_iter().for_each(|number| install(&mut cluster, number, V0_1_0C));
-    assert_eq!(cluster.converge(&[1, 2], &[3]), key);
-    kit::assert_contains(cluster.run(2, &["guest", "list"]), "\nlaptop ");
-
-    let mut node = Node::with_key(&invitation(&cluster, 2));
-    node.programs = V0_1_0C.and_then(programs);
-    let new = cluster.add(node, Gossip::Ours);
-    cluster.join(new, 2);
-    cluster.converge(&[1, 2, new], &[3]);
-
-    cluster.run(2, &["keys", "rotate"]);
-    install(&mut cluster, 2, THIS);
-    cluster.converge(&[1, 2, new], &[3]);
-
-    cluster.expel(new, 1);
-    cluster.converge(&[2, new], &[1, 3]);
-}
-
-#[test]
-fn a_node_that_misses_a_compaction_and_returns_as_0_1_0c_follows_rotates_and_expels() {
-    need!(no_releases());
-
-    let mut cluster = cluster(&[THIS, THIS, THIS]);
-    cluster.expel(1, 3);
-    cluster.run(1, &["keys", "rotate"]);
-
-    let mut away = cluster.power_off(2);
-    for _ in 0..2 {
-        cluster.run(1, &["keys", "rotate", "--force"]);
-    }
-    let new = cluster.add(Node::with_key(&invitation(&cluster, 1)), Gossip::Ours);
-    cluster.join(new, 1);
-    cluster.converge(&[1, new], &[3]);
-
-    compact(&cluster, 1);
-    let key = cluster.converge(&[1, new], &[3]);
-
-    away.programs = V0_1_0C.and_then(programs);
-    cluster.power_on(2, away);
-    assert_eq!(cluster.converge(&[1, 2, new], &[3]), key);
-
-    for by in [1, 2, new] {
-        cluster.run(by, &["keys", "rotate"]);
-        cluster.converge(&[1, 2, new], &[3]);
-    }
-
-    cluster.expel(2, 1);
-    let key = cluster.converge(&[2, new], &[1, 3]);
-    install(&mut cluster, 2, THIS);
-    assert_eq!(cluster.converge(&[2, new], &[1, 3]), key);
-}
-
-#[test]
-fn guests_and_an_expulsion_outlast_key_changes_during_a_rollback() {
-    need!(no_releases());
-
-    let mut cluster = cluster(&[THIS, THIS, THIS]);
-    cluster.run(1, &["guest", "add", "laptop"]);
-
-    [1, 2, 3].into_iter().for_each(|number| install(&mut cluster, number, V0_1_0B));
-    await_connected(&[&cluster[1], &cluster[2], &cluster[3]]);
-    cluster.run(1, &["keys", "rotate"]);
-    cluster.expel(1, 3);
-
-    [3, 1, 2].into_iter().for_each(|number| install(&mut cluster, number, THIS));
-    cluster.converge(&[1, 2], &[3]);
-    cluster.run(2, &["keys", "rotate"]);
-    cluster.converge(&[1, 2], &[3]);
-    kit::assert_contains(cluster.run(2, &["guest", "list"]), "\nlaptop ");
 }
 
 #[test]
@@ -399,46 +257,4 @@ fn an_older_node_that_is_off_holds_up_a_rotation_also_on_a_node_that_never_met_i
 
     drop(cluster.power_off(2));
     cluster.run(new, &["keys", "rotate"]);
-}
-
-#[test]
-fn every_disk_version_accepts_the_configuration_of_an_ephemeral_node() {
-    need!(no_releases());
-
-    let mut node = Node::new();
-    node.ephemeral = "true";
-
-    for version in [THIS, V0_1_0B, V0_1_0C, V0_2_0, V0_3_0, LAST] {
-        node.programs = version.and_then(programs);
-        assert!(node.run(&["init"]).status.success(), "{version:?}");
-        let text = kit::read(node.root.join("etc/cluster-os/node.yaml")).expect("node.yaml");
-        assert!(text.contains("ephemeral: true"), "{version:?}");
-    }
-
-    // 0.1.0a has no disk image, so nothing rolls back to it. It refuses the key `ephemeral` by name, as the upgrade
-    // notes say.
-    node.programs = V0_1_0A.and_then(programs);
-    let refused = node.run(&["init"]);
-    assert_eq!(refused.status.code(), Some(78));
-    assert!(String::from_utf8_lossy(&refused.stderr).contains("ephemeral"), "{refused:?}");
-}
-
-#[test]
-fn a_rollback_accepts_the_stored_form_of_a_virtual_ip() {
-    need!(no_releases());
-
-    for old in [V0_1_0B, V0_1_0C] {
-        let mut node = Node::new();
-        let file = node.root.join("etc/cluster-os/node.yaml");
-        let read = || kit::read(&file).expect("node.yaml");
-        std::fs::write(&file, read() + "virtual_ip: 192.0.2.50\n").expect("node.yaml");
-
-        // The old version refuses the key as the owner writes it. This version then stores it in a form that the old
-        // one accepts.
-        for (version, code) in [(old, 78), (THIS, 0), (old, 0)] {
-            node.programs = version.and_then(programs);
-            assert_eq!(node.run(&["init"]).status.code(), Some(code), "{version:?}");
-        }
-        kit::assert_contains(read(), "\n    virtual_ip: \"192.0.2.50\"\n");
-    }
 }

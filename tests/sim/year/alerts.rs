@@ -8,7 +8,7 @@ use clusteros_init::cluster::alerts::machine::{Action, Event};
 use clusteros_init::cluster::alerts::message::{Health, Message};
 use clusteros_init::cluster::alerts::post::Outcome;
 use clusteros_init::cluster::alerts::view::{Member, Presence, View};
-use clusteros_init::cluster::summary::{SharedConfig, Summary};
+use clusteros_init::cluster::summary::Summary;
 
 use crate::calendar::MACHINES;
 use crate::machine::{NAMES, index};
@@ -52,7 +52,6 @@ impl World {
             let script = &self.machines[other].script;
             let presence = match own.system().members[other] {
                 _ if own.script.is_blind && other != at => Presence::Unknown,
-                Presence::Alive if script.is_mute => Presence::Mute,
                 presence => presence,
             };
             let member = Member { id: NAMES[other].into(), presence, is_ephemeral: script.is_ephemeral };
@@ -134,9 +133,7 @@ impl World {
 
     fn summary(&self, at: usize) -> Box<Summary> {
         let script = &self.machines[at].script;
-        let is_older_version = script.ignores_polls && !script.is_slow;
-        let config = if is_older_version { None } else { Some(SharedConfig::default()) };
-        let summary = Summary { config, ..Summary::default() };
+        let summary = Summary::default();
         Box::new(match script.health.clone() {
             Some(Health { problem, findings, .. }) => {
                 Summary { healthy: Some(problem.is_none()), problem, findings, ..summary }

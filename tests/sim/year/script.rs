@@ -20,11 +20,8 @@ pub struct Script {
     pub hangs: bool,
     pub is_removed: bool,
     pub is_ephemeral: bool,
-    /// Whether it ignores the polls of alerts: because it `is_slow`, or else as a version without alerts.
+    /// Whether it is too slow for the polls of alerts, and sends only its summary.
     pub ignores_polls: bool,
-    pub is_slow: bool,
-    /// Whether it is of a version that answers no request at all.
-    pub is_mute: bool,
     /// Whether its gossip has stopped.
     pub is_blind: bool,
     pub doubts_clock: bool,

@@ -114,7 +114,7 @@ struct Performer {
     paths: Paths,
     address: Ipv4Addr,
     input: Input,
-    /// Sends all datagrams, and receives the summaries of older nodes. It is bound at its first use.
+    /// Sends all datagrams, and receives the summaries of slow nodes. It is bound at its first use.
     socket: Option<UdpSocket>,
     nonce: Nonce,
     /// The running inspection, post and heartbeat.

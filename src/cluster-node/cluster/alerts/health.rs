@@ -77,16 +77,16 @@ impl Health {
         self
     }
 
-    /// All findings of the node. An older node reports only a `problem`, which becomes a finding here.
+    /// All findings of the node. A `problem` without an error, as in a summary that was cut, becomes one.
     pub(super) fn all(&self) -> impl Iterator<Item = Finding> {
         let has_error = self.findings.iter().any(Finding::is_error);
-        let legacy = match &self.problem {
+        let unhealthy = match &self.problem {
             Some(problem) if !has_error => {
                 Some(Finding::error(Kind::Unhealthy, "", problem, "run 'node-agent status' there"))
             }
             _ => None,
         };
-        legacy.into_iter().chain(self.findings.iter().cloned()).map(Finding::sanitized)
+        unhealthy.into_iter().chain(self.findings.iter().cloned()).map(Finding::sanitized)
     }
 }
 

@@ -57,7 +57,8 @@ pub enum Event {
 pub enum Action {
     /// Send a message to the member with this name. It may get lost.
     Send(String, Message),
-    /// Request the summary of a member that may be too old for polls. The answer may get lost.
+    /// Request the summary of a member that has answered no poll: it comes in stages, also if the member is slow.
+    /// The answer may get lost.
     AskSummary(String),
     Inspect,
     /// Post to the URL for alerts.
@@ -110,8 +111,6 @@ struct Rounds {
     ahead: BTreeMap<String, Vec<Finding>>,
     /// The other nodes with a URL that have answered since the last round began.
     standbys: BTreeMap<String, Standby>,
-    /// The members whose version answers only a request for its summary.
-    older: BTreeSet<String>,
 }
 
 /// Alerts on one node. After each [`Alerts::handle`], perform the actions of [`Alerts::next_action`], and wake the
@@ -176,17 +175,14 @@ impl Alerts {
 
     /// The state for `node-agent status`.
     pub fn status(&self) -> Status {
-        let too_old = self.view.iter().flat_map(|view| view.names(Presence::Mute));
         let open =
             self.journal.faults().filter(|(_, entry)| self.settings.has_url && (entry.is_present || entry.is_open()));
-        let older = if self.is_sender() { too_old.chain(&self.rounds.older).cloned().collect() } else { Vec::new() };
 
         Status {
             sender: self.election.sender.clone(),
             is_failing: !self.is_sender() && matches!(self.election.delivery, Delivery::Failing | Delivery::Paused(_)),
             post_failure: self.posts.failure.as_ref().map(|failure| failure.cause.clone()),
             heartbeat_failure: self.heartbeats.failure.clone(),
-            older,
             open: open.map(|(subject, entry)| (subject.id_for(&entry.text), entry.text.clone())).collect(),
             muted: self.journal.mutes().map(|mute| mute.key.clone()).collect(),
         }
@@ -206,11 +202,6 @@ impl Alerts {
             Event::Message(from, message) => self.receive(now, from, message),
             Event::Inspected(health) => self.answer(now, &health),
             Event::Summary(from, summary) if self.is_sender() && !self.rounds.answers.contains_key(&from) => {
-                // Every version that answers polls also sends `config`. So a node with `config` is only slow, and one
-                // without is older.
-                if summary.config.is_none() {
-                    self.rounds.older.insert(from.clone());
-                }
                 self.rounds.answers.insert(from, Health::from(*summary));
             }
             Event::Summary(..) => {}
@@ -347,7 +338,6 @@ impl Alerts {
                     self.election.witness = Some(Witness { name: from.clone(), was_sender: false });
                 }
 
-                self.rounds.older.remove(&from);
                 let health = health.with(self.rounds.ahead.remove(&from).unwrap_or_default());
                 self.rounds.answers.insert(from, health);
             }
@@ -440,7 +430,7 @@ impl Alerts {
                 continue;
             }
             self.actions.push_back(Action::Send(name.clone(), poll.clone()));
-            if polls == MAX_POLLS || (self.rounds.older.contains(name) && !is_first_poll) {
+            if polls == MAX_POLLS {
                 self.actions.push_back(Action::AskSummary(name.clone()));
             }
         }
@@ -470,7 +460,6 @@ impl Alerts {
         let answers = std::mem::take(&mut self.rounds.answers);
         let elapsed = began.since(self.rounds.last_began).min(times(self.settings.interval(), MAX_GAP_ROUNDS));
         self.rounds.last_began = began;
-        self.rounds.older.retain(|name| answers.contains_key(name));
         self.rounds.ahead.clear();
 
         let round = Round { own: &self.own, view, answers: &answers, elapsed, after };
@@ -484,7 +473,7 @@ impl Alerts {
 
         let lost = view.count(&[Presence::Lost]);
         // If this node has lost at least half of the members, the fault may be its own.
-        let is_cut_off = lost >= view.count(&[Presence::Alive, Presence::Mute]);
+        let is_cut_off = lost >= view.count(&[Presence::Alive]);
         if !is_cut_off && self.posts.reunion_at.is_some_and(|at| now >= at) {
             self.posts.reunion_at = None;
         }

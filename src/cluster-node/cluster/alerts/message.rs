@@ -1,5 +1,5 @@
-//! The messages about alerts between nodes, and their datagrams. They go to the port of the summaries, where an older
-//! node ignores them. Like a request for a summary, each proves the cluster's key.
+//! The messages about alerts between nodes, and their datagrams. They go to the port of the summaries.
+//! Like a request for a summary, each proves the cluster's key.
 
 use std::net::Ipv4Addr;
 

@@ -98,7 +98,6 @@ impl Round<'_> {
         let answer = self.answers.get(&entry.node);
         let has_ended = match subject.kind {
             Kind::Missing => member.presence != Presence::Unknown,
-            Kind::Unhealthy if member.presence == Presence::Mute => true,
             // A sender of 0.2.0 has posted every error of a node under this kind, so the fault ends when the node has
             // none.
             Kind::Unhealthy if entry.is_open() && entry.text.starts_with(ERROR_PREFIX) => {
@@ -176,7 +175,7 @@ impl Round<'_> {
         let unhealthy = |text: &str, remedy: &str| Some(Finding::warning(Kind::Unhealthy, "", text, remedy));
 
         match presence {
-            Presence::Mute | Presence::Unknown => None,
+            Presence::Unknown => None,
             Presence::Left => {
                 let id = Subject { kind: Kind::Missing, node: node.to_owned(), key: String::new() }.shutdown_id();
                 let step = format!("switch it on; if that is its habit: node-agent alerts mute {id}");
@@ -214,7 +213,7 @@ impl Round<'_> {
             Some(Presence::Alive) => {
                 !self.answers.contains_key(peer) || self.unreachable_from(peer).any(|it| it.len() > finding.peers.len())
             }
-            Some(Presence::Mute | Presence::Unknown) | None => false,
+            Some(Presence::Unknown) | None => false,
         }
     }
 

@@ -18,8 +18,6 @@ pub struct Status {
     pub post_failure: Option<String>,
     /// Why the last heartbeat from this node has failed.
     pub heartbeat_failure: Option<String>,
-    /// On the sender: the members whose version is too old to report findings.
-    pub older: Vec<String>,
     /// On a node with a URL: the texts of the faults that are not muted, by their ids.
     pub open: BTreeMap<String, String>,
     /// The ids that are muted.
@@ -46,13 +44,6 @@ impl Status {
         if let Some(cause) = &self.heartbeat_failure {
             let message = format!("heartbeats from this node fail: {cause}");
             notes.push(Finding::from_message(Severity::Note, Kind::Alerts, "heartbeats-from-this-node-fail", message));
-        }
-
-        if !self.older.is_empty() {
-            let names = self.older.join(", ");
-            let key = key_of(format!("alerts-do-not-cover-the-disks-certificates-and-images-of {names}"));
-            let message = format!("alerts do not cover the disks, certificates and images of {names}; upgrade them");
-            notes.push(Finding::from_message(Severity::Note, Kind::Alerts, key, message));
         }
 
         notes

@@ -8,7 +8,6 @@ use crate::sightings::Missing;
 use crate::span::divided;
 use crate::{Reconciler, Status};
 use base::UnixTime;
-use mesh::record::{self, SOFTWARE_TAG};
 
 /// The longest interval of the rounds.
 const MAX_INTERVAL: Duration = Duration::from_secs(60);
@@ -43,8 +42,6 @@ impl Settings {
 pub enum Presence {
     /// It is alive, and answers polls or requests for its summary.
     Alive,
-    /// It is alive, and of a version that answers neither.
-    Mute,
     /// It has announced its leave, as a node does that shuts down.
     Left,
     /// It has vanished, or is refused.
@@ -85,7 +82,6 @@ impl View {
         }
 
         let listed = if reconciler.history().silent_since.is_some() { None } else { reconciler.members() };
-        let tags: BTreeMap<&str, _> = listed.into_iter().flatten().map(|it| (it.name.as_str(), &it.tags)).collect();
         let member =
             |id, presence| Member { id: ToString::to_string(id), presence, is_ephemeral: membership.is_ephemeral(id) };
 
@@ -100,11 +96,8 @@ impl View {
         for peer in reconciler.roster().verified().filter(|peer| membership.ledger().is_member(&peer.record().node_id))
         {
             let name = &peer.record().name;
-            let has_version =
-                tags.get(name.as_str()).is_some_and(|tags| record::announced(tags, SOFTWARE_TAG).is_some());
             let presence = match peer.status() {
-                Status::Alive if has_version => Presence::Alive,
-                Status::Alive => Presence::Mute,
+                Status::Alive => Presence::Alive,
                 Status::Leaving => Presence::Left,
                 _ => continue,
             };
@@ -113,7 +106,7 @@ impl View {
         members.insert(own.name.clone(), member(&own.node_id, Presence::Alive));
 
         // A member that was renamed still has its former name in the ledger. That entry is dropped here.
-        let is_living = |member: &Member| matches!(member.presence, Presence::Alive | Presence::Mute);
+        let is_living = |member: &Member| member.presence == Presence::Alive;
         let living_ids: Vec<String> =
             members.values().filter(|member| is_living(member)).map(|member| member.id.clone()).collect();
         members.retain(|_, member| is_living(member) || !living_ids.contains(&member.id));

@@ -77,12 +77,7 @@ pub(crate) fn note(peer: &Peer) -> Option<String> {
     let name = &peer.name;
     let mtu = peer.mtu?;
     let ipv6 = if mtu < ula::MIN_MTU { "; IPv6 needs 1280" } else { "" };
-    // A node that announces no version does not measure.
-    let older = match peer.version {
-        Some(_) => String::new(),
-        None => format!("; {name} is of an older version, and needs networking.mtu: {mtu}"),
-    };
-    Some(format!("the path to {name} has an MTU of {mtu}, so this node sends smaller packets there{ipv6}{older}"))
+    Some(format!("the path to {name} has an MTU of {mtu}, so this node sends smaller packets there{ipv6}"))
 }
 
 async fn run(mut reports: watch::Receiver<Option<Document>>, limits: watch::Sender<Limits>) {

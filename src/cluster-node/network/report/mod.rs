@@ -1,6 +1,7 @@
 //! `/run/cluster-os/peers.json`: the last report of `node-agent start`, readable by all users.
 
 pub mod missing;
+mod old_peers;
 mod peer;
 pub mod staleness;
 pub mod tunnel_state;
@@ -168,6 +169,8 @@ impl Document {
             });
         }
         peers.sort_by(|a, b| a.name.cmp(&b.name));
+        let names = roster.verified().map(|peer| peer.record().name.as_str());
+        let tagged = names.filter_map(|name| Some((name, *tags.get(name)?)));
 
         Document {
             version: VERSION,
@@ -191,7 +194,7 @@ impl Document {
             peers,
             missing: Vec::new(),
             host_firewall_drops: Drops::default(),
-            findings: Findings::default(),
+            findings: old_peers::finding(tagged).into_iter().collect(),
             reasons: Vec::new(),
             name_conflict: None,
             news: Freshness::default(),

@@ -104,7 +104,7 @@ pub struct Peer {
     /// The restore of etcd that it announces.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub etcd: Option<String>,
-    /// The version of its image if it is a disk appliance, otherwise that of its programs. Older nodes announce none.
+    /// The version of its image if it is a disk appliance, otherwise that of its programs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,
     /// The commit from which its programs were built. Debug builds and nodes of 0.1.0 name none.

@@ -175,25 +175,6 @@ pub(super) fn failures(nodes: &[&RunningNode]) -> usize {
     nodes.iter().map(|node| log(node).matches("EventMemberFailed").count()).sum()
 }
 
-/// Tags: released
-#[test]
-#[ignore = "needs the programs of earlier commits"]
-fn released_nodes_keep_their_direct_tunnels() {
-    let cluster = TwoHomes::start([Nat::RandomPorts; 2], 1);
-    let mut node = Node::new();
-    node.programs = Some(PathBuf::from(std::env::var_os("RELEASES").expect("RELEASES")).join("0.1.0b"));
-    let released = cluster.internet.server(node, 11);
-    let nodes = [cluster.nodes(), vec![&released]].concat();
-
-    await_full_mesh(&nodes);
-    await_path(&cluster.inner[0], &cluster.inner[1], Some(&cluster.server));
-
-    sleep(Duration::from_secs(40));
-    for node in cluster.nodes() {
-        await_path(node, &released, None);
-    }
-}
-
 /// `REST_MINUTES` sets the duration, and `REST_NODES` the number of nodes in each home. With `REST_NODES=15` this is
 /// the benchmark of the traffic. The first minute does not count, since the cluster is not yet at rest.
 ///

@@ -2,7 +2,6 @@
 
 use std::fs;
 
-use crate::logins::image_of_0_2_0;
 use crate::machine::site::Site;
 use crate::machine::{Machine, Outcome, await_connected, eventually, no_machines, succeeded};
 use crate::released::no_releases;
@@ -202,26 +201,4 @@ fn the_owners_command_reads_the_channel_while_a_survey_is_due_and_on_any_machine
     // Without this time, the machine is due to ask all others for their versions.
     machines[0].run(r#"sed -i 's/"surveyed_at":[0-9]*,//' /var/lib/cluster-os/upgrade-schedule.json"#);
     machines.iter().for_each(|machine| assert_refuses(machine, "channel.txt"));
-}
-
-/// Tags: released
-#[test]
-fn an_older_machine_that_cannot_verify_a_release_is_named_before_its_wait() {
-    need!(no_machines().or_else(no_releases));
-    let site = Site::new();
-    site.laptop.run("ssh-keygen -q -t ecdsa -N '' -f nist");
-    let mut keeper = site.plan(1).settings(&site.channel("3d"));
-    let mut older = site.plan(2);
-    keeper.login = site.laptop.login(&["a", "nist"]);
-    older.image = image_of_0_2_0();
-    let machines = [keeper.start(), older.start()];
-    await_connected(&machines);
-
-    site.release("nist", "2", ":");
-    let cause = "the image of n2 verifies only keys of the type ed25519";
-    assert_refuses(&machines[0], cause);
-    assert!(machines[0].status().contains(cause), "{}", machines[0].status());
-
-    site.release("a", "2", ":");
-    succeeded("the same file with another signature", read_channel(&machines[0]));
 }

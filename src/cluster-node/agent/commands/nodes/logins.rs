@@ -15,21 +15,13 @@ pub(super) fn warnings(paths: &Paths, nodes: &[Row]) -> Vec<String> {
 
     let has_unlisted_key =
         |row: &Row| row.summary.config.iter().flat_map(|it| &it.logins).any(|key| !listed.contains(key));
-    // A node reports its logins before its health. So a node with a health and no logins runs an older version.
-    let is_older = |row: &Row| row.summary.config.is_none() && row.summary.healthy.is_some();
-    let is_silent = |row: &Row| row.summary.config.is_none() && !is_older(row);
-    let may_work =
-        |names: String, why: &str| format!("if you have removed an SSH key, it may still work on {names}: {why}");
 
     let mut texts = Vec::new();
     if let Some(names) = names_where(nodes, has_unlisted_key) {
         texts.push(format!("an SSH key that cluster.yaml {version} lacks still works on {names}"));
     }
-    if let Some(names) = names_where(nodes, is_older) {
-        texts.push(may_work(names, "of an older version"));
-    }
-    if let Some(names) = names_where(nodes, is_silent) {
-        texts.push(may_work(names, "no answer in time"));
+    if let Some(names) = names_where(nodes, |row| row.summary.config.is_none()) {
+        texts.push(format!("if you have removed an SSH key, it may still work on {names}: no answer in time"));
     }
     texts
 }

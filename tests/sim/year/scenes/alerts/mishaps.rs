@@ -151,24 +151,20 @@ fn the_heartbeat_ends_while_a_flapping_fault_cannot_be_posted() {
 }
 
 #[test]
-fn a_rollback_to_a_version_without_findings_ends_no_fault() {
-    for is_mute in [false, true] {
-        let mut house = World::house(3, 0);
-        house.health(2).findings = vec![full_disk()];
-        house.play(10 * MINUTE);
+fn a_summary_without_findings_ends_no_fault() {
+    let mut house = World::house(3, 0);
+    house.health(2).findings = vec![full_disk()];
+    house.play(10 * MINUTE);
 
-        house.configure(2, NO_URLS);
-        house.health(2).findings.clear();
-        house.machines[2].script.ignores_polls = true;
-        house.machines[2].script.is_mute = is_mute;
-        house.play(60 * MINUTE);
-        assert_eq!(house.take_news(), [(News::Fault, Kind::DiskFull, 2)]);
+    house.configure(2, NO_URLS);
+    house.health(2).findings.clear();
+    house.machines[2].script.ignores_polls = true;
+    house.play(60 * MINUTE);
+    assert_eq!(house.take_news(), [(News::Fault, Kind::DiskFull, 2)]);
 
-        house.machines[2].script.ignores_polls = false;
-        house.machines[2].script.is_mute = false;
-        house.play(10 * MINUTE);
-        assert_eq!(house.take_news(), [(News::Recovery, Kind::DiskFull, 2)]);
-    }
+    house.machines[2].script.ignores_polls = false;
+    house.play(10 * MINUTE);
+    assert_eq!(house.take_news(), [(News::Recovery, Kind::DiskFull, 2)]);
 }
 
 #[test]

@@ -157,14 +157,3 @@ fn a_node_without_gossip_reports_itself_unless_another_one_can() {
         assert_eq!(house.take_news(), [(News::Fault, if others_have_url { Kind::Missing } else { Kind::Mesh }, 0)]);
     }
 }
-
-#[test]
-fn a_slow_node_is_not_reported_as_an_older_version() {
-    let mut house = World::house(3, 0);
-    house.configure(1, Settings { has_url: false, ..SETTINGS });
-    house.machines[1].script.ignores_polls = true;
-    house.machines[1].script.is_slow = true;
-    house.play(10 * MINUTE);
-    assert_eq!(house.take_news(), vec![]);
-    assert_eq!(house.alerts(0).status().findings(), vec![]);
-}

@@ -99,7 +99,7 @@ fn rollouts_and_power_cuts_send_nothing() {
 }
 
 #[test]
-fn removed_ephemeral_and_older_nodes_are_no_faults() {
+fn removed_ephemeral_and_slow_nodes_are_no_faults() {
     let mut house = World::house(6, 0);
     house.machines[1].script.is_removed = true;
     house.machines[2].script.is_ephemeral = true;
@@ -108,10 +108,8 @@ fn removed_ephemeral_and_older_nodes_are_no_faults() {
         house.configure(at, Settings { has_url: false, has_heartbeat: false, ..SETTINGS });
         house.machines[at].script.ignores_polls = true;
     }
-    house.machines[3].script.is_mute = true;
     house.play(60 * MINUTE);
     assert_eq!(house.take_news(), []);
-    assert_eq!(house.alerts(0).status().older, ["pc3", "pc4"]);
 
     house.health(4).problem = Some("ill".to_owned());
     house.power_off(5, Presence::Left);
