@@ -90,7 +90,7 @@ pub struct SharedConfig {
     pub pending: Option<String>,
     /// The start of the SHA-256 of each key in its `authorized_keys`.
     pub logins: Vec<String>,
-    /// Whether it verifies the signatures of every kind of SSH key, and not only those of Ed25519.
+    /// Always set. Without it, 0.4.1 refuses to sign for the machine with a key that is not Ed25519.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub verifies_all_keys: bool,
     /// While it has no cluster.yaml: a digest of each value of its node.yaml that machines can share.

@@ -14,8 +14,8 @@ pub mod file_system;
 mod finding;
 mod key;
 mod kind;
-pub mod legacy_key;
 mod list;
+pub mod message_key;
 pub mod unit;
 
 pub use finding::{Finding, MAX_KEY_CHARS, Severity, short_key, title};

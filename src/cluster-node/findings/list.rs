@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::finding::{Finding, Severity, short_key};
 use crate::kind::Kind;
-use crate::legacy_key;
+use crate::message_key;
 
 /// The findings of one node: first the errors, then the others. Each has a unique pair of kind and key.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
@@ -132,8 +132,8 @@ impl From<Json> for Findings {
             return Findings(findings);
         }
 
-        let errors = trouble.iter().map(|message| legacy_key::finding(Severity::Error, Kind::Mesh, message));
-        let warnings = warnings.iter().map(|message| legacy_key::finding(Severity::Warning, Kind::Mesh, message));
+        let errors = trouble.iter().map(|message| message_key::finding(Severity::Error, Kind::Mesh, message));
+        let warnings = warnings.iter().map(|message| message_key::finding(Severity::Warning, Kind::Mesh, message));
         errors.chain(warnings).collect()
     }
 }

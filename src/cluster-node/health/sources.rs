@@ -2,7 +2,7 @@
 
 use crate::{disks, machine};
 use config::Config;
-use findings::{Finding, Findings, Kind, Severity, legacy_key};
+use findings::{Finding, Findings, Kind, Severity, message_key};
 use node::state::{alert_urls, backup, boots, stored, time_zone};
 use node::{Paths, clock, supervisor};
 use units::control::status::UnitStatus;
@@ -76,5 +76,5 @@ fn virtual_ip(paths: &Paths, _: Option<&Config>) -> Vec<Finding> {
 
 fn removals(paths: &Paths, _: Option<&Config>) -> Vec<Finding> {
     let text = std::fs::read_to_string(paths.k3s_removals()).unwrap_or_default();
-    text.lines().map(|line| legacy_key::finding(Severity::Warning, Kind::Removal, line).cluster_wide()).collect()
+    text.lines().map(|line| message_key::finding(Severity::Warning, Kind::Removal, line).cluster_wide()).collect()
 }

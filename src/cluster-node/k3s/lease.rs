@@ -7,7 +7,7 @@ use std::time::Duration;
 use log::warn;
 
 use crate::etcd::quorum;
-use crate::{legacy_lease, restart};
+use crate::restart;
 use base::Time;
 use config::Config;
 use network::removed;
@@ -19,7 +19,7 @@ use node::supervisor::{self, ActiveState};
 use node::upgrade_queries::Queries;
 use node::{Node, Paths, clock, lock};
 use upkeep::lease::{self, Answer, Grant, Members, Obstacle, Quorum, Reason, Register, Request, Urgency};
-use upkeep::upgrade::rollout::{self, RemoteAction, Report};
+use upkeep::upgrade::rollout::{self, RemoteAction};
 
 /// The warning before an edit that restarts a server which has no spare.
 pub const API_OUTAGE: &str =
@@ -36,15 +36,7 @@ fn register_path(paths: &Paths) -> PathBuf {
 
 /// See [`lease::take`].
 pub fn take(paths: &Paths, config: &Config, reason: Reason, urgency: Urgency) -> Result<Grant, Obstacle> {
-    let mut cluster = Cluster::open(paths, Node::with_config(paths, config).ok());
-
-    if let Some(node) = legacy_lease::rebooting(paths, &mut cluster)
-        && reason != Reason::Image
-    {
-        lease::release(&mut cluster, reason);
-        return Err(Obstacle::Busy(node));
-    }
-    lease::take(&mut cluster, reason, urgency)
+    lease::take(&mut Cluster::open(paths, Node::with_config(paths, config).ok()), reason, urgency)
 }
 
 /// Takes the lease for a command of the owner, and waits while another change has it.
@@ -130,12 +122,6 @@ impl Cluster<'_> {
     fn open(paths: &Paths, own: Option<Node>) -> Cluster<'_> {
         Cluster { paths, own, queries: Queries::open(paths).ok() }
     }
-
-    fn query(&self, member: &str, act: RemoteAction) -> Option<Report> {
-        self.queries
-            .as_ref()?
-            .ask(member, &rollout::Request { run: self.own(), act, is_unattended: false, ignores_window: false })
-    }
 }
 
 impl Members for Cluster<'_> {
@@ -157,8 +143,9 @@ impl Members for Cluster<'_> {
     }
 
     fn ask(&mut self, member: &str, request: &Request) -> Option<Answer> {
-        let answer = self.query(member, RemoteAction::Lease(request.clone()))?.lease;
-        answer.or_else(|| legacy_lease::answer(member, |act| self.query(member, act)))
+        let act = RemoteAction::Lease(request.clone());
+        let request = rollout::Request { run: self.own(), act, is_unattended: false, ignores_window: false };
+        self.queries.as_ref()?.ask(member, &request)?.lease
     }
 
     fn quorum(&mut self, down: &[String]) -> Quorum {

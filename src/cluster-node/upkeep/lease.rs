@@ -131,7 +131,7 @@ pub struct Answer {
     pub holder: Option<Holder>,
     /// Whether it has the lease itself, or is asking for it.
     pub is_wanted: bool,
-    /// Whether it is in a change that may have no lease, such as a trial boot, or a change by an older version.
+    /// Whether it is in a change that may have no lease, such as a trial boot.
     pub is_busy: bool,
     /// Whether its k3s is not up. Its etcd is then not counted on, although the etcd of a failing k3s is up at times.
     pub is_k3s_down: bool,

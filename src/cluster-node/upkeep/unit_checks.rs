@@ -53,7 +53,7 @@ pub fn results(units: &[UnitStatus], findings: &Findings, own: &OwnUnits) -> Res
 
 /// The units that the owner has stopped or disabled, and those that wait for them.
 pub fn stopped_by_owner<'a>(units: &'a [UnitStatus], own: &OwnUnits) -> BTreeSet<&'a str> {
-    let is_disabled_by_image = |unit: &UnitStatus| unit.reason() == Some(Reason::Disabled) && !own.disables(&unit.name);
+    let is_disabled_by_image = |unit: &UnitStatus| unit.reason == Some(Reason::Disabled) && !own.disables(&unit.name);
     with_dependents(units, |unit| unit.off() && !is_disabled_by_image(unit))
 }
 

@@ -124,17 +124,16 @@ fn the_history_is_in_the_document() {
 }
 
 #[test]
-fn a_reason_is_read_from_older_and_newer_versions() {
+fn a_status_without_a_known_reason_is_read() {
     let why = Some("it was not ready within 3 s; again in 1 s".to_owned());
     let text = status(&[UnitView { why, reason: Some(Reason::Watchdog), ..view("a", "backoff", 1) }], None).to_json();
     let reason = |member: &str| {
         let text = text.replace(r#""reason":"watchdog","#, member);
-        serde_json::from_str::<Status>(&text).expect("a document").units[0].reason()
+        serde_json::from_str::<Status>(&text).expect("a document").units[0].reason
     };
-    // If the member `reason` is missing or unknown, the reason is derived from the text `why`.
     assert_eq!(reason(r#""reason":"gave-up","#), Some(Reason::GaveUp));
-    assert_eq!(reason(""), Some(Reason::StartTimeout));
-    assert_eq!(reason(r#""reason":"of-tomorrow","#), Some(Reason::StartTimeout));
+    assert_eq!(reason(""), None);
+    assert_eq!(reason(r#""reason":"of-tomorrow","#), None);
 }
 
 fn node() -> Node {

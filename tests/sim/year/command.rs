@@ -96,7 +96,7 @@ impl World {
         let version = self.releases.keys().next_back().expect("a release").clone();
         let files = ARCHITECTURES.map(|name| Claim { architecture: name.into(), version: version.clone() });
         let members = self.member_states(at, NAMES[at]);
-        let planned = Plan::insisting(NAMES[at], &members, &files, self.machines[at].is_server, &without);
+        let planned = Plan::insisting(NAMES[at], &members, &files, &without);
         let (mut plan, excused) = planned.map_err(|obstacle| obstacle.text)?;
         if let Some(name) = &only {
             plan = plan.only(name).map_err(|obstacle| obstacle.text)?;

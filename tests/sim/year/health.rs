@@ -9,7 +9,7 @@ use clusteros_init::cluster::alerts::smart::CHECK_INTERVAL_SECS;
 use clusteros_init::cluster::clocks::{Comparison, Reading, Source};
 use clusteros_init::findings::connection::Connection;
 use clusteros_init::findings::file_system::{FileSystem, STATE_DIRECTORY};
-use clusteros_init::findings::{Finding, Findings, Kind, Severity, legacy_key, unit};
+use clusteros_init::findings::{Finding, Findings, Kind, Severity, message_key, unit};
 use clusteros_init::units::control::status::{HistoryEntry, UnitStatus};
 use clusteros_init::units::logs::line::stamp;
 use clusteros_init::units::unit::Reason;
@@ -105,7 +105,7 @@ impl World {
             let result = if works {
                 Ok(())
             } else {
-                Err(legacy_key::finding(Severity::Error, Kind::Unhealthy, format!("{check:?} fails")))
+                Err(message_key::finding(Severity::Error, Kind::Unhealthy, format!("{check:?} fails")))
             };
             results.0.insert(check, result);
         }

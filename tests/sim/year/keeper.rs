@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clusteros_init::upkeep::lease::{Reason, Urgency};
 use clusteros_init::upkeep::upgrade::channel::Listing;
-use clusteros_init::upkeep::upgrade::coordinator::{Action, Coordinator, Event};
+use clusteros_init::upkeep::upgrade::coordinator::{Action, Coordinator};
 use clusteros_init::upkeep::upgrade::manifest::Claim;
 use clusteros_init::upkeep::upgrade::rollout::{MemberState, RemoteAction, Report};
 use clusteros_init::upkeep::upgrade::scheduler::{KEEPERS, Now, PollError, Settings, Step};
@@ -141,7 +141,7 @@ impl World {
             report.window = answer.window;
         }
 
-        let survey = Survey { own: NAMES[at], members: &members, can_drain: self.machines[at].is_server };
+        let survey = Survey { own: NAMES[at], members: &members };
         let now = self.clock(at);
         let disk = &mut self.machines[at].disk;
         let before = disk.ledger.clone();
@@ -180,10 +180,9 @@ impl World {
                 let cause = rollout.coordinator.cause().cloned().unwrap_or_else(|| "".into());
                 return self.end_turn(at, result.map_err(|_| cause));
             }
-            Action::Drain(_) | Action::Uncordon => unreachable!("every machine drains itself"),
         };
         let rollout = self.machines[at].agent_mut().rollout.as_mut().expect("a rollout");
-        rollout.action = rollout.coordinator.handle(Duration::from_secs(self.now), Event::Answer(answer.map(Box::new)));
+        rollout.action = rollout.coordinator.handle(Duration::from_secs(self.now), answer);
         self.after(at, Timer::Rollout, 2..5);
     }
 

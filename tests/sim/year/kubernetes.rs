@@ -2,7 +2,7 @@
 
 use std::net::Ipv4Addr;
 
-use base::{Time, UnixTime};
+use base::UnixTime;
 use clusteros_init::base::rng::Rng;
 use clusteros_init::k3s_policy::condition::Condition;
 use clusteros_init::k3s_policy::removal::quorum::{self, EtcdMember};
@@ -186,8 +186,7 @@ impl World {
         self.release_lease(at, Reason::Certificates);
 
         let now = self.now;
-        let since_boot = self.uptime(at);
-        let (disk, _, agent) = self.machines[at].parts();
+        let disk = &self.machines[at].disk;
         let certificates = &disk.certificates.clone();
         let facts = Facts { role, certificates, attempt: disk.renewal, now: UnixTime::from_secs(now) };
         let step = renewal::step(&facts, &mut Reach { world: self, at });

@@ -52,15 +52,6 @@ impl Members for Reach<'_> {
 
 impl World {
     pub fn take_lease(&mut self, at: usize, reason: Reason, urgency: Urgency) -> Result<(), Obstacle> {
-        // No other change may begin while a machine is out of sight during its upgrade.
-        if reason != Reason::Image
-            && let Some(attempt) = self.machines[at].disk.ledger.running_attempt(self.unix_time())
-            && !self.sees(at, index(&attempt.node))
-        {
-            let away = attempt.node.clone();
-            self.release_lease(at, reason);
-            return Err(Obstacle::Busy(away));
-        }
         lease::take(&mut Reach { world: self, at }, reason, urgency).map(drop)
     }
 

@@ -105,7 +105,7 @@ impl World {
 
         let members = self.member_states(at, NAMES[at]);
         let (disk, _, agent) = self.machines[at].parts();
-        let survey = Survey { own: NAMES[at], members: &members, can_drain: false };
+        let survey = Survey { own: NAMES[at], members: &members };
         let is_needless = survey.has_soaked_for(NAMES[at]);
         agent.is_first = !is_needless;
         if is_needless {

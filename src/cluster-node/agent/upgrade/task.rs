@@ -117,7 +117,7 @@ impl Task {
         let Ok(members) = peers.members() else { return };
 
         let own = &peers.own.name;
-        let survey = Survey { own, members: &members, can_drain: false };
+        let survey = Survey { own, members: &members };
         if !survey.has_soaked_for(own) {
             // A machine that sees no other member does not know yet, and repeats the test.
             self.is_first = members.len() > 1;

@@ -11,7 +11,7 @@ use super::Membership;
 use super::guests::Review;
 use super::ledger::MAX_ROUTINE_BYTES;
 use base::Time;
-use findings::{Finding, Kind, Severity, key_of, legacy_key};
+use findings::{Finding, Kind, Severity, key_of, message_key};
 use mesh::keyring::Fingerprint;
 
 /// How long a dispute or a probe's answer stays valid. The other node is asked again well before that.
@@ -205,7 +205,7 @@ impl Status {
         }
 
         if let Some(cause) = &self.unsaved {
-            add(&legacy_key::of(cause), &format!("{cause}; repair the disk, and it is tried again"));
+            add(&message_key::of(cause), &format!("{cause}; repair the disk, and it is tried again"));
         }
         if self.damaged {
             add("membership.json-was-damaged-and-this-node-waits-for-the-statements-of-another-member", DAMAGED);

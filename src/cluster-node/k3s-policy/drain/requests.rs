@@ -24,7 +24,7 @@ pub struct Chore {
 pub enum Cordoner {
     /// The node itself.
     Itself,
-    /// The coordinator of a rollout, for a node that cannot drain itself.
+    /// The server that removes it. Up to 0.4.1 also the coordinator of a rollout.
     Coordinator,
 }
 

@@ -2,5 +2,4 @@
 
 pub(crate) mod client;
 pub(crate) mod farewell;
-pub(crate) mod legacy_nodes;
 pub(crate) mod own;

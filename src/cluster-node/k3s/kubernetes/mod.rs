@@ -67,6 +67,11 @@ pub(crate) struct Api {
     pub(crate) node: String,
 }
 
+/// Whether this node has the credentials of a server.
+pub fn is_server(paths: &Paths, config: &Config) -> Result<bool, Failure> {
+    Ok(Api::of_admin(paths, config)?.is_some())
+}
+
 impl Api {
     /// With the admin's credentials. `None` if this node is not a server, or never ran as one.
     pub(crate) fn of_admin(paths: &Paths, config: &Config) -> Result<Option<Api>, Failure> {

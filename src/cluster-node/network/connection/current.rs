@@ -15,7 +15,7 @@ use crate::wg::{self, Device, LinkStatus, Mode};
 use base::UnixTime;
 use cluster::Status;
 use cluster::pathfinder::Outage;
-use findings::{Finding, Kind, Severity, key_of, legacy_key};
+use findings::{Finding, Kind, Severity, key_of, message_key};
 use mesh::overlap::Overlap;
 use node::machine::disk_facts;
 use node::rpc::{self, Client};
@@ -71,7 +71,7 @@ pub fn current_report(paths: &Paths, now: UnixTime) -> Result<Document, Failure>
     if (agent_lacks_interface || !has_interface)
         && let Some(message) = Step::Interface.failure(paths)
     {
-        document.findings.push(legacy_key::finding(Severity::Error, Kind::Mesh, message));
+        document.findings.push(message_key::finding(Severity::Error, Kind::Mesh, message));
     }
     Ok(document)
 }

@@ -42,7 +42,7 @@ pub struct Snapshot {
     pub tagged: Kind,
     /// Whether 0.3.0 has made it. That version wrote no records.
     #[serde(skip)]
-    pub is_legacy: bool,
+    pub predates_records: bool,
     /// The record of the run. Only the snapshot of the settings has one.
     #[serde(skip)]
     pub record: Option<Record>,
@@ -89,9 +89,10 @@ pub fn apply_records(all: &mut [Snapshot]) {
             snapshot.position = Some(Position::of_run(serial));
             snapshot.kind = saved.kind;
             snapshot.disk_bytes = Some(saved.disk_bytes);
-        } else if snapshot.is_legacy {
+        } else if snapshot.predates_records {
             // A snapshot of 0.3.0 comes after the last record that was written before it.
-            let earlier = records.iter().filter(|(id, it)| *id == snapshot.node_id && it.legacy_until < snapshot.time);
+            let earlier =
+                records.iter().filter(|(id, it)| *id == snapshot.node_id && it.unrecorded_until < snapshot.time);
             let serial = earlier.map(|(_, record)| record.serial).max().unwrap_or(0);
             snapshot.position = Some(Position { serial, time: snapshot.time });
         } else if snapshot.tagged != Kind::Empty {

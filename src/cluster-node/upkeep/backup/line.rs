@@ -79,8 +79,8 @@ fn is_continued(line: &Line, lines: &[Line]) -> bool {
 /// Whether `next`, which follows `last` in a line, is of the same run.
 fn continues_run(next: &Snapshot, last: &Snapshot) -> bool {
     // A run of 0.3.0 has no number, and begins with the settings.
-    let continues_legacy_run = next.is_legacy && next.source != SETTINGS;
-    next.node_id == last.node_id && (next.position == last.position || continues_legacy_run)
+    let continues_unrecorded_run = next.predates_records && next.source != SETTINGS;
+    next.node_id == last.node_id && (next.position == last.position || continues_unrecorded_run)
 }
 
 /// The last position of each node.
@@ -220,12 +220,12 @@ impl<'a> Line<'a> {
     /// The record of this line's next run. `highest` is the highest serial number that its node has used anywhere.
     pub fn next_record(&self, highest: u64, saved: Vec<Saved>) -> Record {
         let last = self.snapshots.iter().filter_map(|it| it.position).map(|position| position.serial).max();
-        let legacy = self.snapshots.iter().filter(|it| it.is_legacy && it.node_id == self.node_id);
+        let unrecorded = self.snapshots.iter().filter(|it| it.predates_records && it.node_id == self.node_id);
         Record {
             serial: last.unwrap_or(0).max(highest).saturating_add(1),
             predecessor: self.predecessor.clone(),
             is_branch: self.predecessor.is_some(),
-            legacy_until: legacy.map(|it| it.time).max().unwrap_or(UnixTime::EPOCH),
+            unrecorded_until: unrecorded.map(|it| it.time).max().unwrap_or(UnixTime::EPOCH),
             saved,
         }
     }
@@ -431,9 +431,9 @@ mod tests {
     #[test]
     fn snapshots_of_0_3_0_stand_where_they_were_made() {
         let mut story = Story::default();
-        story.legacy_run("n", 1, DB);
+        story.unrecorded_run("n", 1, DB);
         nights(&mut story, "n", &[2]);
-        story.legacy_run("n", 900, DB);
+        story.unrecorded_run("n", 900, DB);
         nights(&mut story, "n", &[4]);
         assert_eq!(days(&story.line("n")), [1, 2, 900, 4]);
     }

@@ -60,7 +60,7 @@ fn snapshot(listed: Listed) -> Option<Snapshot> {
         bytes: listed.summary.map_or(0, |summary| summary.total_bytes_processed),
         first_id: listed.original.unwrap_or_else(|| listed.id.clone()),
         tagged: tags.iter().find_map(|tag| Kind::parse(tag)).unwrap_or_default(),
-        is_legacy: !tags.iter().any(|tag| tag == FORMAT_TAG),
+        predates_records: !tags.iter().any(|tag| tag == FORMAT_TAG),
         record,
         id: listed.id,
         path,

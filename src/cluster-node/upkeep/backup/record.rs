@@ -60,7 +60,7 @@ pub struct Record {
     pub is_branch: bool,
     /// The node's snapshots of 0.3.0 up to this time precede this run. Those with a later time were made after a
     /// rollback.
-    pub legacy_until: UnixTime,
+    pub unrecorded_until: UnixTime,
     /// Its snapshots.
     pub saved: Vec<Saved>,
 }
@@ -90,8 +90,8 @@ impl Record {
         if self.is_branch {
             tags.push(BRANCH_TAG.to_owned());
         }
-        if self.legacy_until > UnixTime::EPOCH {
-            tags.push(format!("legacy={}", self.legacy_until.secs()));
+        if self.unrecorded_until > UnixTime::EPOCH {
+            tags.push(format!("legacy={}", self.unrecorded_until.secs()));
         }
 
         tags.extend(self.saved.iter().map(|it| format!("{}={}:{}", short(&it.id), it.kind.word(), it.disk_bytes)));
@@ -107,7 +107,7 @@ impl Record {
             serial: number(value("run")?)?,
             predecessor: value("after").and_then(parse_predecessor),
             is_branch: tags.iter().any(|tag| tag == BRANCH_TAG),
-            legacy_until: value("legacy").and_then(number).map_or(UnixTime::EPOCH, UnixTime::from_secs),
+            unrecorded_until: value("legacy").and_then(number).map_or(UnixTime::EPOCH, UnixTime::from_secs),
             saved: pairs().filter_map(|(id, value)| parse_saved(id, value)).collect(),
         })
     }
@@ -141,7 +141,7 @@ mod tests {
                 position: Position { serial: 7, time: UnixTime::from_secs(3) },
             }),
             is_branch: true,
-            legacy_until: UnixTime::from_secs(99),
+            unrecorded_until: UnixTime::from_secs(99),
             saved: vec![Saved { id: "0123456789abcdef".to_owned(), kind: Kind::Live, disk_bytes: 4096 }],
         };
         let mut tags = record.tags();

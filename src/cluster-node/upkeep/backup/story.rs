@@ -56,10 +56,10 @@ impl Story {
         self.add(snapshot);
     }
 
-    pub fn legacy_run(&mut self, node: &str, day: u64, path: &str) {
+    pub fn unrecorded_run(&mut self, node: &str, day: u64, path: &str) {
         for path in [SETTINGS, path] {
             let snapshot = self.snapshot(node, day, path);
-            self.add(Snapshot { is_legacy: true, ..snapshot });
+            self.add(Snapshot { predates_records: true, ..snapshot });
         }
     }
 

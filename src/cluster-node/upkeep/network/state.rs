@@ -8,7 +8,7 @@ use super::advertisement::Advertised;
 use super::kernel_state::KernelState;
 use super::lease::Lease;
 use super::plan::Plan;
-use findings::{Finding, Kind, Severity, key_of, legacy_key};
+use findings::{Finding, Kind, Severity, key_of, message_key};
 
 /// The content of `/run/cluster-os/network.json`. Links are identified by name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
@@ -61,7 +61,7 @@ impl NetworkState {
         let warning = |key, message| Finding::from_message(Severity::Warning, Kind::Network, key, message);
 
         // The stored plan has only the texts of these messages, so their keys are derived from the texts.
-        let missing = self.plan.missing.iter().map(|text| legacy_key::finding(Severity::Warning, Kind::Network, text));
+        let missing = self.plan.missing.iter().map(|text| message_key::finding(Severity::Warning, Kind::Network, text));
         let mut problems: Vec<Finding> = self.failures.iter().cloned().chain(missing).collect();
 
         for link in &self.silent {

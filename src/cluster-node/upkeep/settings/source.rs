@@ -5,7 +5,7 @@ use std::fmt::{self, Display, Formatter};
 use super::store::FILE;
 use base::text::printable;
 use config::{Mistake, NodeYaml, Platform, joined, tree, value};
-use findings::{Finding, Kind, Severity, key_of, legacy_key};
+use findings::{Finding, Kind, Severity, key_of, message_key};
 
 /// A file in the top directory of a partition `config`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -99,7 +99,7 @@ pub fn choose<'a>(own: Result<&'a [u8], &str>, last_good: Option<&'a [u8]>, has_
     let last_good = last_good.filter(|content| NodeYaml::parse(content).is_bootable());
 
     let (key, fault) = match own {
-        Err(cause) => (legacy_key::of(cause), cause.to_owned()),
+        Err(cause) => (message_key::of(cause), cause.to_owned()),
         Ok(content) => {
             let file = NodeYaml::parse(content);
             // If the file has a mistake and lacks a section that the last good file has, an unknown key may be that

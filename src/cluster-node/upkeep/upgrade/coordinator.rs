@@ -6,8 +6,8 @@ use std::fmt::Display;
 use std::time::Duration;
 
 use crate::upgrade::rollout::{Phase, Plan, Progress, RemoteAction, Report, Target};
+use base::Error;
 use base::text::printable;
-use base::{Context, Error};
 
 /// Timeout for the eviction of a node's pods.
 pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(5 * 60);
@@ -22,26 +22,14 @@ const MAX_INSTALL_REQUESTS: u32 = 3;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Sends a request to this node. The event is [`Event::Answer`].
+    /// Sends a request to this node. Its answer goes to [`Coordinator::handle`].
     Ask(String, RemoteAction),
-    /// Pauses, and asks this node for its report. The event is [`Event::Answer`].
+    /// Pauses, and asks this node for its report.
     Poll(String),
-    /// Drains the node with this name in Kubernetes. The event is [`Event::Kubernetes`].
-    Drain(String),
-    /// Uncordons the drained node. The event is [`Event::Kubernetes`].
-    Uncordon,
     /// Upgrades the coordinator with the file of this index. Its reboot ends the rollout.
     UpgradeSelf(usize),
     /// Ends the rollout, with the cause if it has failed.
     End(base::Result<()>),
-}
-
-#[derive(Clone, Debug)]
-pub enum Event {
-    /// The report of the node; `None` if it is not alive, or does not answer.
-    Answer(Option<Box<Report>>),
-    /// The outcome of a drain or of an uncordon, or the cause of its failure.
-    Kubernetes(base::Result<String>),
 }
 
 /// The result that the coordinator expects of the present node.
@@ -49,10 +37,8 @@ pub enum Event {
 enum Step {
     InstallRequested { requests: u32 },
     Installing,
-    Draining,
     RebootRequested,
     Rebooting,
-    Uncordoning,
 }
 
 /// A rollout in progress. Times count from any fixed moment.
@@ -68,7 +54,7 @@ pub struct Coordinator {
     /// The index of the present node in `plan.others`.
     at: usize,
     step: Step,
-    /// When the install, the drain or the reboot of that node began.
+    /// When the install or the reboot of that node began.
     since: Duration,
     /// For how long after `since` the node has answered that it is still stopping.
     stop_time: Duration,
@@ -121,10 +107,10 @@ impl Coordinator {
         self.cause.as_ref()
     }
 
-    /// Takes the result of the previous action, and returns the next one.
-    pub fn handle(&mut self, now: Duration, event: Event) -> Action {
+    /// Takes the node's report, and returns the next action. `None` if the node is not alive, or does not answer.
+    pub fn handle(&mut self, now: Duration, report: Option<Report>) -> Action {
         let target = self.plan.others[self.at].clone();
-        let cause = match self.advance(now, &target, event) {
+        let cause = match self.advance(now, &target, report) {
             Ok(action) => return action,
             Err(cause) => cause,
         };
@@ -157,13 +143,9 @@ impl Coordinator {
     }
 
     /// The next action for `target`. The error is the cause.
-    fn advance(&mut self, now: Duration, target: &Target, event: Event) -> base::Result<Action> {
+    fn advance(&mut self, now: Duration, target: &Target, report: Option<Report>) -> base::Result<Action> {
         let node = target.name.clone();
         let version = self.versions[target.file].clone();
-        let (report, outcome) = match event {
-            Event::Answer(report) => (report, Ok(String::new())),
-            Event::Kubernetes(outcome) => (None, outcome),
-        };
 
         match self.step {
             Step::InstallRequested { .. } if report.is_some() => {
@@ -178,15 +160,6 @@ impl Coordinator {
                 }
 
                 self.show(now, target, &format!("{version} is installed"));
-                self.step = Step::Draining;
-                self.since = now;
-                match &target.kubernetes_name {
-                    Some(name) => Ok(Action::Drain(name.clone())),
-                    None => Ok(self.request_reboot(now, node)),
-                }
-            }
-            Step::Draining => {
-                self.show(now, target, &outcome.map_err(not_rebooted)?);
                 Ok(self.request_reboot(now, node))
             }
             Step::RebootRequested => {
@@ -210,11 +183,6 @@ impl Coordinator {
                     return Ok(Action::Poll(node));
                 }
 
-                self.step = Step::Uncordoning;
-                Ok(if target.kubernetes_name.is_some() { Action::Uncordon } else { self.end_node(now, target) })
-            }
-            Step::Uncordoning => {
-                outcome.context("unable to uncordon the node")?;
                 Ok(self.end_node(now, target))
             }
         }
@@ -288,10 +256,9 @@ impl Coordinator {
 mod tests {
     use std::time::Duration;
 
-    use super::{Action, Coordinator, Event, Phase, Plan, RemoteAction, Report, Target};
+    use super::{Action, Coordinator, Phase, Plan, RemoteAction, Report, Target};
 
-    /// A rollout of version 2 to the nodes `a` and `b`, and then to the coordinator `c` if `has_own`. `a` is too old to
-    /// drain itself if `is_old`.
+    /// A rollout of version 2 to the nodes `a` and `b`, and then to the coordinator `c` if `has_own`.
     struct Rollout {
         coordinator: Coordinator,
         action: Action,
@@ -299,10 +266,10 @@ mod tests {
     }
 
     impl Rollout {
-        fn new(is_old: bool, has_own: bool) -> Rollout {
-            let target = |name: &str| Target { name: name.to_owned(), file: 0, kubernetes_name: None };
-            let first = Target { kubernetes_name: is_old.then(|| "node-a".to_owned()), ..target("a") };
-            let plan = Plan { others: vec![first, target("b")], own: has_own.then(|| target("c")), ..Plan::default() };
+        fn new(has_own: bool) -> Rollout {
+            let target = |name: &str| Target { name: name.to_owned(), file: 0 };
+            let plan =
+                Plan { others: vec![target("a"), target("b")], own: has_own.then(|| target("c")), ..Plan::default() };
             let versions = vec!["2".to_owned()];
             let urls = vec!["http://c/".to_owned()];
             let without = vec!["x".to_owned()];
@@ -311,10 +278,10 @@ mod tests {
         }
 
         /// Checks that `expected` is the pending action, and gives it its result a second later.
-        fn reply(&mut self, expected: Action, event: Event) {
+        fn reply(&mut self, expected: Action, report: Option<Report>) {
             assert_eq!(self.action, expected);
             self.seconds += 1;
-            self.action = self.coordinator.handle(Duration::from_secs(self.seconds), event);
+            self.action = self.coordinator.handle(Duration::from_secs(self.seconds), report);
         }
 
         fn install(&mut self, node: &str) {
@@ -324,10 +291,10 @@ mod tests {
         }
 
         fn reboot(&mut self, node: &str) {
-            self.reply(ask(node, RemoteAction::Restart), Event::Answer(None));
-            self.reply(ask(node, RemoteAction::Report), answer(running("1")));
-            self.reply(poll(node), answer(Report { on_trial: true, ..running("2") }));
-            self.reply(poll(node), answer(running("2")));
+            self.reply(ask(node, RemoteAction::Restart), None);
+            self.reply(ask(node, RemoteAction::Report), Some(running("1")));
+            self.reply(poll(node), Some(Report { on_trial: true, ..running("2") }));
+            self.reply(poll(node), Some(running("2")));
         }
 
         fn failure(&self) -> String {
@@ -352,18 +319,14 @@ mod tests {
         Report { version: Some(version.to_owned()), ..Report::default() }
     }
 
-    fn answer(report: Report) -> Event {
-        Event::Answer(Some(Box::new(report)))
-    }
-
-    fn phase(phase: Phase) -> Event {
-        answer(Report { phase, ..Report::default() })
+    fn phase(phase: Phase) -> Option<Report> {
+        Some(Report { phase, ..Report::default() })
     }
 
     #[test]
     fn a_node_begins_only_after_the_one_before_it_is_healthy_and_the_coordinator_is_last() {
         for (has_own, end) in [(true, Action::UpgradeSelf(0)), (false, Action::End(Ok(())))] {
-            let mut rollout = Rollout::new(false, has_own);
+            let mut rollout = Rollout::new(has_own);
             for node in ["a", "b"] {
                 rollout.install(node);
                 rollout.reboot(node);
@@ -378,52 +341,29 @@ mod tests {
     }
 
     #[test]
-    fn an_old_node_is_drained_before_its_reboot_and_uncordoned_after_it() {
-        let drain = || Action::Drain("node-a".to_owned());
-        for uncordon in [Ok(String::new()), Err("no API".into())] {
-            let mut rollout = Rollout::new(true, true);
-            rollout.install("a");
-            rollout.reply(drain(), Event::Kubernetes(Ok("3 pods have moved".to_owned())));
-            rollout.reboot("a");
-            rollout.reply(Action::Uncordon, Event::Kubernetes(uncordon.clone()));
-
-            assert_eq!(rollout.coordinator.take_lines()[1], "a: 3 pods have moved (1 s)");
-            match uncordon {
-                Ok(_) => assert_eq!(rollout.action, install("b")),
-                Err(_) => assert_eq!(rollout.failure(), "a: unable to uncordon the node: no API; not begun: b, c"),
-            }
-        }
-
-        let mut rollout = Rollout::new(true, false);
-        rollout.install("a");
-        rollout.reply(drain(), Event::Kubernetes(Err("a budget".into())));
-        assert_eq!(rollout.failure(), format!("a: {}; not begun: b", super::not_rebooted("a budget")));
-    }
-
-    #[test]
     fn a_lost_request_to_install_is_repeated_twice() {
-        let mut rollout = Rollout::new(false, false);
+        let mut rollout = Rollout::new(false);
         for _ in 0..2 {
-            rollout.reply(install("a"), Event::Answer(None));
+            rollout.reply(install("a"), None);
         }
         rollout.install("a");
         rollout.reboot("a");
 
         for _ in 0..3 {
-            rollout.reply(install("b"), Event::Answer(None));
+            rollout.reply(install("b"), None);
         }
         assert_eq!(rollout.failure(), "b: it does not answer");
     }
 
     #[test]
     fn a_refusal_or_a_rollback_ends_the_rollout() {
-        let mut rollout = Rollout::new(false, false);
+        let mut rollout = Rollout::new(false);
         rollout.install("a");
         rollout.reply(ask("a", RemoteAction::Restart), phase(Phase::Refused("no image".to_owned())));
         assert_eq!(rollout.failure(), "a: no image; not begun: b");
 
-        let rolled_back = || answer(Report { rolled_back: Some(("2".to_owned(), "wg0".to_owned())), ..running("1") });
-        let mut rollout = Rollout::new(false, false);
+        let rolled_back = || Some(Report { rolled_back: Some(("2".to_owned(), "wg0".to_owned())), ..running("1") });
+        let mut rollout = Rollout::new(false);
         rollout.install("a");
         rollout.reply(ask("a", RemoteAction::Restart), rolled_back());
         rollout.reply(ask("a", RemoteAction::Report), rolled_back());
@@ -432,11 +372,11 @@ mod tests {
 
     #[test]
     fn the_failure_of_a_machine_with_a_broken_release_names_the_rollback_command() {
-        let mut rollout = Rollout::new(false, false);
+        let mut rollout = Rollout::new(false);
         rollout.install("a");
         while !matches!(rollout.action, Action::End(_)) && rollout.seconds < 3600 {
             let broken = Report { problem: Some("no disk".to_owned()), ..running("2") };
-            rollout.reply(rollout.action.clone(), answer(broken));
+            rollout.reply(rollout.action.clone(), Some(broken));
         }
         assert!(rollout.failure().contains("no disk; 'node-agent rollback' there"), "{}", rollout.failure());
     }
@@ -444,7 +384,7 @@ mod tests {
     #[test]
     fn each_wait_has_a_timeout() {
         for (is_rebooting, minutes) in [(false, 15), (true, 20)] {
-            let mut rollout = Rollout::new(false, false);
+            let mut rollout = Rollout::new(false);
             if is_rebooting {
                 rollout.install("a");
             }
@@ -452,7 +392,7 @@ mod tests {
             let began = rollout.seconds;
             rollout.reply(rollout.action.clone(), phase(Phase::Restarting));
             while !matches!(rollout.action, Action::End(_)) && rollout.seconds < 3600 {
-                rollout.reply(rollout.action.clone(), Event::Answer(None));
+                rollout.reply(rollout.action.clone(), None);
             }
 
             assert_eq!(rollout.seconds - began, minutes * 60);
@@ -464,13 +404,13 @@ mod tests {
     #[test]
     fn the_time_for_the_reboot_begins_when_the_pods_have_stopped() {
         for (stop_minutes, minutes) in [(1, 20), (25, 40), (999, 75)] {
-            let mut rollout = Rollout::new(false, false);
+            let mut rollout = Rollout::new(false);
             rollout.install("a");
             let began = rollout.seconds;
             while !matches!(rollout.action, Action::End(_)) {
                 let is_stopping = rollout.seconds - began < stop_minutes * 60;
-                let event = if is_stopping { phase(Phase::Restarting) } else { Event::Answer(None) };
-                rollout.reply(rollout.action.clone(), event);
+                let report = if is_stopping { phase(Phase::Restarting) } else { None };
+                rollout.reply(rollout.action.clone(), report);
             }
 
             assert_eq!(rollout.seconds - began, minutes * 60);
@@ -479,15 +419,15 @@ mod tests {
 
     #[test]
     fn a_nodes_own_drain_is_shown_once_and_a_node_that_is_left_out_may_be_unreachable() {
-        let mut rollout = Rollout::new(false, false);
+        let mut rollout = Rollout::new(false);
         rollout.install("a");
-        let drained = || answer(Report { phase: Phase::Restarting, drained: Some("moved".to_owned()), ..running("1") });
+        let drained = || Some(Report { phase: Phase::Restarting, drained: Some("moved".to_owned()), ..running("1") });
         rollout.reply(ask("a", RemoteAction::Restart), drained());
         rollout.reply(ask("a", RemoteAction::Report), drained());
         for name in ["b", "x"] {
             let problem = Some("no path".to_owned());
             let unreachable = vec![name.to_owned()];
-            rollout.reply(poll("a"), answer(Report { problem, unreachable, ..running("2") }));
+            rollout.reply(poll("a"), Some(Report { problem, unreachable, ..running("2") }));
         }
 
         assert_eq!(rollout.action, install("b"));

@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 
 use crate::upgrade::boot_entry::{BOOT_ATTEMPTS, BootEntry, is_retained};
 use crate::upgrade::boot_loader::{BootLoader, Part};
-use crate::upgrade::{Version, kernel_arguments, legacy_grub};
+use crate::upgrade::{Version, grub_menu, kernel_arguments};
 
 pub const ENTRY_DIRECTORY: &str = "loader/entries";
 pub const IMAGE_DIRECTORY: &str = "EFI/clusteros";
@@ -176,14 +176,14 @@ impl EspFacts {
         if self.needed_fallback(running).as_ref() == Some(running) { self.mark_good(running) } else { Vec::new() }
     }
 
-    /// Plans to add the files of [`legacy_grub`]; empty if the disk does not need them.
+    /// Plans to add the files of [`grub_menu`]; empty if the disk does not need them.
     pub fn extend_loader(&self, running: &Version) -> Vec<EspAction> {
         if !self.has_old_script || self.has_loader_entry() {
             return Vec::new();
         }
         let mut plan = self.clean(running, |_| true);
-        plan.extend(write(IMAGE_DIRECTORY, legacy_grub::SCRIPT_NAME, legacy_grub::SCRIPT.to_owned()));
-        plan.extend(write(ENTRY_DIRECTORY, legacy_grub::ENTRY_NAME, legacy_grub::entry_text()));
+        plan.extend(write(IMAGE_DIRECTORY, grub_menu::SCRIPT_NAME, grub_menu::SCRIPT.to_owned()));
+        plan.extend(write(ENTRY_DIRECTORY, grub_menu::ENTRY_NAME, grub_menu::entry_text()));
         plan
     }
 
@@ -260,7 +260,7 @@ impl EspFacts {
     /// Whether `name` is a file of the boot loader that is no longer needed.
     fn is_leftover(&self, name: &str, needs_fallback: bool) -> bool {
         match name {
-            legacy_grub::ENTRY_NAME | legacy_grub::SCRIPT_NAME => !self.has_loader_entry(),
+            grub_menu::ENTRY_NAME | grub_menu::SCRIPT_NAME => !self.has_loader_entry(),
             _ => name == self.loader().fallback_name() && !needs_fallback,
         }
     }
@@ -291,9 +291,9 @@ impl EspFacts {
         if self.is_good(running) { None } else { Some(version) }
     }
 
-    /// Whether the entry of [`legacy_grub`] exists, and has exactly the expected text.
+    /// Whether the entry of [`grub_menu`] exists, and has exactly the expected text.
     fn has_loader_entry(&self) -> bool {
-        self.entry_content(legacy_grub::ENTRY_NAME) == Some(legacy_grub::entry_text().as_bytes())
+        self.entry_content(grub_menu::ENTRY_NAME) == Some(grub_menu::entry_text().as_bytes())
     }
 
     /// The line of an entry that adds these kernel arguments; empty if there are none.

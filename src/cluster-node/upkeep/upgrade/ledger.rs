@@ -3,7 +3,6 @@
 //! is about. Copies are merged.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -12,8 +11,6 @@ use base::UnixTime;
 
 /// The number of versions that are listed. A ledger has to fit into a gossip query.
 const MAX_BARRED_VERSIONS: usize = 5;
-/// The time after which a machine has rebooted, unless something has gone wrong.
-const MAX_TURN: Duration = Duration::from_secs(20 * 60);
 
 /// The upgrade of one machine.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
@@ -74,11 +71,6 @@ impl Ledger {
     /// Records that the result of the last attempt is known.
     pub(crate) fn settle(&mut self) {
         self.is_settled = true;
-    }
-
-    /// The attempt whose machine probably installs an image or reboots at the time `now`.
-    pub fn running_attempt(&self, now: UnixTime) -> Option<&Attempt> {
-        self.open_attempt().filter(|attempt| now.abs_diff(attempt.began) < MAX_TURN)
     }
 
     /// Why the machine of the last attempt must not reboot after all: Kubernetes may have failed since the coordinator

@@ -4,6 +4,7 @@
 //! `applianced` performs the decisions about one machine, and `agent` those of a rollout.
 
 mod architecture;
+mod blame;
 mod boot_assessment;
 pub mod boot_entry;
 pub mod boot_loader;
@@ -11,13 +12,12 @@ pub mod channel;
 pub mod channel_settings;
 pub mod coordinator;
 pub mod esp;
+pub mod grub_menu;
 pub mod harm;
 pub mod image_findings;
 pub mod initramfs;
 pub mod kernel_arguments;
 pub mod ledger;
-mod legacy_blame;
-pub mod legacy_grub;
 pub mod manifest;
 pub mod participant;
 pub mod pod_evidence;

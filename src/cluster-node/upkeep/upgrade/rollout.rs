@@ -154,7 +154,7 @@ pub struct Report {
     /// The PodDisruptionBudgets that never allow an eviction, if it is a healthy server and has read them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub strict_budgets: Option<Vec<String>>,
-    /// Whether it drains itself before its reboot. Earlier versions leave that to the coordinator.
+    /// Whether it drains itself before its reboot. Only 0.1.0b does not.
     pub drains_itself: bool,
     /// The outcome of that drain, while the phase is [`Phase::Restarting`].
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -323,6 +323,12 @@ impl Report {
         }
     }
 
+    /// Why a rollout must not reboot this node: its pods would not be evicted first.
+    pub(crate) fn drain_obstacle(&self) -> Option<&'static str> {
+        let cause = "it is too old to drain itself; drain it with kubectl, and type 'node-agent upgrade FILE' there";
+        (self.kubernetes.is_some() && !self.drains_itself).then_some(cause)
+    }
+
     /// The problem of this node that forbids a reboot of any other one; `None` if it is healthy.
     pub(crate) fn blocker(&self) -> Option<String> {
         if let Some(problem) = &self.problem {
@@ -383,8 +389,6 @@ pub struct Target {
     pub name: String,
     /// The index of the file for its architecture.
     pub file: usize,
-    /// Its name in Kubernetes, if it cannot drain itself.
-    pub kubernetes_name: Option<String>,
 }
 
 /// The nodes of a rollout.
@@ -449,8 +453,7 @@ fn channel_order(mut waiting: Vec<Candidate>, mut tested: BTreeSet<usize>, done:
 }
 
 impl Plan {
-    /// Makes the plan for an upgrade with `files` from the node `own`. `moves_pods`: whether this node can drain other
-    /// nodes. The nodes in `without` do not count.
+    /// Makes the plan for an upgrade with `files` from the node `own`. The nodes in `without` do not count.
     ///
     /// # Errors
     /// The first reason not to reboot any node now.
@@ -458,7 +461,6 @@ impl Plan {
         own: &str,
         members: &[(String, MemberState)],
         files: &[Claim],
-        moves_pods: bool,
         without: &[String],
     ) -> Result<Plan, Obstacle> {
         let permanent = |text: String| Obstacle { text, is_transient: false };
@@ -480,7 +482,6 @@ impl Plan {
 
         let mut plan = Plan::default();
         let mut waiting = Vec::new();
-        let mut needs_remote_drain = None;
         let mut tested = BTreeSet::new();
         let mut lacks_file = None;
         let mut drains_any = false;
@@ -530,8 +531,7 @@ impl Plan {
                 continue;
             };
 
-            let kubernetes_name = if report.drains_itself { None } else { report.kubernetes.clone() };
-            let target = Target { name: name.clone(), file, kubernetes_name };
+            let target = Target { name: name.clone(), file };
             let runs_pods = report.kubernetes.is_some() && !report.is_kubernetes_down;
             if *running == version.to_string() {
                 if runs_pods {
@@ -541,8 +541,10 @@ impl Plan {
                 continue;
             }
 
+            if let Some(cause) = report.drain_obstacle() {
+                return Err(permanent(format!("{name}: {cause}, or leave it out by '--without {name}'")));
+            }
             drains_any |= report.kubernetes.is_some();
-            needs_remote_drain = needs_remote_drain.or_else(|| target.kubernetes_name.clone());
             waiting.push(Candidate {
                 target,
                 is_agent: !report.is_server,
@@ -551,13 +553,6 @@ impl Plan {
             });
         }
 
-        if !moves_pods && let Some(name) = needs_remote_drain {
-            let is_server = |state: &MemberState| matches!(state, MemberState::Report(report) if report.is_server);
-            let server = members.iter().find(|(_, state)| is_server(state)).map_or("one", |(name, _)| name);
-            return Err(permanent(format!(
-                "{name} is too old to drain itself, and only a server of k3s can drain it; run this command on {server}"
-            )));
-        }
         if !drains_any {
             plan.strict_budgets = Some(Vec::new());
         }
@@ -589,7 +584,6 @@ impl Plan {
         own: &str,
         members: &[(String, MemberState)],
         files: &[Claim],
-        moves_pods: bool,
         without: &[String],
     ) -> Result<(Plan, Vec<String>), Obstacle> {
         let mut excused = without.to_vec();
@@ -625,7 +619,7 @@ impl Plan {
         // A rival coordinator is a transient obstacle here: a keeper counts as a coordinator for the few seconds of
         // each survey.
         let has_rival = other_coordinator(own, &present).is_some();
-        let mut plan = Plan::new(own, &present, files, moves_pods, without)
+        let mut plan = Plan::new(own, &present, files, without)
             .map_err(|obstacle| Obstacle { is_transient: obstacle.is_transient || has_rival, ..obstacle })?;
         plan.left_out.extend(away);
 
@@ -708,7 +702,7 @@ mod tests {
 
     /// A healthy node with the image `version`.
     fn node(version: &str) -> Report {
-        Report { version: Some(version.to_owned()), ..Report::default() }
+        Report { version: Some(version.to_owned()), drains_itself: true, ..Report::default() }
     }
 
     fn members(all: &[(&str, Report)]) -> Vec<(String, MemberState)> {
@@ -738,8 +732,8 @@ mod tests {
         {
             // The server is no machine.
             let server = Report { strict_budgets: read.clone(), ..Report::default() };
-            let agent = Report { kubernetes: Some("b".to_owned()), drains_itself: true, ..node(version) };
-            let plan = Plan::new("b", &members(&[("a", server), ("b", agent)]), &two(), false, &[]).unwrap();
+            let agent = Report { kubernetes: Some("b".to_owned()), ..node(version) };
+            let plan = Plan::new("b", &members(&[("a", server), ("b", agent)]), &two(), &[]).unwrap();
             assert_eq!(&plan.strict_budgets, expected);
         }
     }
@@ -748,26 +742,26 @@ mod tests {
     fn each_node_gets_the_file_for_its_architecture() {
         let arm = |version| Report { architecture: "aarch64".into(), ..node(version) };
         let all = members(&[("a", node("1")), ("b", node("1")), ("p", arm("1")), ("q", arm("3")), ("r", arm("2"))]);
-        let plan = Plan::new("p", &all, &[file("aarch64", "3"), file("x86_64", "2")], true, &[]).unwrap();
+        let plan = Plan::new("p", &all, &[file("aarch64", "3"), file("x86_64", "2")], &[]).unwrap();
         let files: Vec<_> = plan.others.iter().chain(&plan.own).map(|it| (it.name.as_str(), it.file)).collect();
         assert_eq!(files, [("a", 1), ("b", 1), ("r", 0), ("p", 0)]);
         assert_eq!(plan.done.len(), 1);
         assert_eq!(plan.left_out.len(), 0);
 
         let why = "it is arm64, and no file is; name the file for arm64, too";
-        let plan = Plan::new("p", &all, &two(), true, &[]).unwrap();
+        let plan = Plan::new("p", &all, &two(), &[]).unwrap();
         assert_eq!(names(&plan), vec!["a", "b"]);
         assert_eq!(&plan.own, &None);
         assert_eq!(plan.left_out, ["p", "q", "r"].map(|name| (name.to_owned(), why.to_owned())));
 
-        let refusal = |all: &[_], files: &[_]| Plan::new("p", all, files, true, &[]).unwrap_err().text;
+        let refusal = |all: &[_], files: &[_]| Plan::new("p", all, files, &[]).unwrap_err().text;
         assert_eq!(refusal(&all[2..], &two()), format!("p: {why}"));
         let twice = [file("x86_64", "2"), file("aarch64", "2"), file("x86_64", "3")];
         assert_eq!(refusal(&all, &twice), "two files are for amd64; name one for each architecture");
 
         let all = members(&[("a", node("1")), ("p", Report { is_server: true, ..arm("1") })]);
         assert_eq!(refusal(&all, &two()), format!("p, a k3s server: {why}, or leave it out by '--without p'"));
-        assert_eq!(names(&Plan::new("p", &all, &two(), true, &["p".to_owned()]).unwrap()), ["a"]);
+        assert_eq!(names(&Plan::new("p", &all, &two(), &["p".to_owned()]).unwrap()), ["a"]);
 
         // No machine reboots while one without a file is not healthy.
         let all = members(&[("a", node("1")), ("p", Report { on_trial: true, ..arm("1") })]);
@@ -789,41 +783,34 @@ mod tests {
         ]);
         all.push(("printer".to_owned(), MemberState::Stranger));
 
-        let plan = Plan::new("c", &all, &two(), true, &[]).unwrap();
+        let plan = Plan::new("c", &all, &two(), &[]).unwrap();
         assert_eq!(names(&plan), vec!["d", "e", "a"]);
         assert!(plan.own.is_some());
-        assert_eq!(plan.others[0].kubernetes_name.as_deref(), Some("d"));
 
         // A channel begins with an agent, unless a node runs pods with the image already.
         let order = |plan: &Plan| Vec::from_iter(plan.order.iter().map(|target| target.name.clone()));
         assert_eq!(order(&plan), ["a", "d", "e", "c"]);
         let tested = [all.clone(), members(&[("f", Report { version: Some("2".to_owned()), ..server("f") })])].concat();
-        assert_eq!(order(&Plan::new("c", &tested, &two(), true, &[]).unwrap()), ["d", "e", "c", "a"]);
+        assert_eq!(order(&Plan::new("c", &tested, &two(), &[]).unwrap()), ["d", "e", "c", "a"]);
 
         assert_eq!(plan.done.len(), 1);
         assert_eq!(plan.done[0].name.as_str(), "b");
         let left_out: Vec<&str> = plan.left_out.iter().map(|(name, _)| name.as_str()).collect();
         assert_eq!(left_out, ["box", "printer"]);
 
-        let error = Plan::new("b", &all, &two(), false, &[]).unwrap_err();
-        assert_eq!(
-            error.text,
-            "a is too old to drain itself, and only a server of k3s can drain it; run this command on e"
-        );
-
-        let new = Report { drains_itself: true, ..server("e") };
-        let plan = Plan::new("b", &members(&[("b", node("1")), ("e", new)]), &two(), false, &[]).unwrap();
-        assert_eq!(names(&plan), vec!["e"]);
-        assert_eq!(&plan.others[0].kubernetes_name, &None);
+        let old = members(&[("b", node("1")), ("e", Report { drains_itself: false, ..server("e") })]);
+        let error = Plan::new("b", &old, &two(), &[]).unwrap_err();
+        assert!(error.text.starts_with("e: it is too old to drain itself"), "{error:?}");
+        assert_eq!(Plan::new("b", &old, &two(), &["e".to_owned()]).unwrap().order.len(), 1);
 
         // A node that is not a disk appliance can be the coordinator.
-        assert_eq!(Plan::new("box", &all, &two(), true, &[]).unwrap().own, None);
+        assert_eq!(Plan::new("box", &all, &two(), &[]).unwrap().own, None);
         // All nodes have the new version.
-        let plan = Plan::new("b", &members(&[("b", node("2")), ("a", node("2"))]), &two(), false, &[]).unwrap();
+        let plan = Plan::new("b", &members(&[("b", node("2")), ("a", node("2"))]), &two(), &[]).unwrap();
         assert_eq!(plan.others.len(), 0);
         assert_eq!(plan.own, None);
         assert_eq!(plan.done.len(), 2);
-        assert!(Plan::new("box", &members(&[("box", Report::default())]), &two(), true, &[]).is_err());
+        assert!(Plan::new("box", &members(&[("box", Report::default())]), &two(), &[]).is_err());
     }
 
     #[test]
@@ -837,7 +824,7 @@ mod tests {
                 ("d", with(Fitness::Harmed)),
                 ("e", node(version_of_e)),
             ]);
-            let plan = Plan::new("c", &all, &two(), true, &[]).unwrap();
+            let plan = Plan::new("c", &all, &two(), &[]).unwrap();
             String::from_iter(plan.order.into_iter().map(|target| target.name))
         };
 
@@ -849,7 +836,7 @@ mod tests {
     fn a_plan_for_one_machine_has_no_other() {
         let mut all = members(&[("a", node("1")), ("b", node("1")), ("c", node("2"))]);
         all.push(("d".to_owned(), MemberState::Away("failed")));
-        let only = |name| Plan::insisting("a", &all, &two(), true, &[]).unwrap().0.only(name);
+        let only = |name| Plan::insisting("a", &all, &two(), &[]).unwrap().0.only(name);
         let upgraded = |name| only(name).map(|plan| (names(&plan).concat(), plan.own.is_some())).unwrap();
 
         assert_eq!(["a", "b", "c"].map(upgraded), [("".into(), true), ("b".into(), false), ("".into(), false)]);
@@ -863,7 +850,7 @@ mod tests {
     fn a_release_is_untried_until_a_machine_without_an_error_has_soaked_it() {
         let is_untried = |other: Report| {
             let all = members(&[("a", node("1")), ("b", other)]);
-            Plan::insisting("a", &all, &two(), true, &[]).unwrap().0.untried(&all, &two()).is_some()
+            Plan::insisting("a", &all, &two(), &[]).unwrap().0.untried(&all, &two()).is_some()
         };
 
         assert!(is_untried(node("1")));
@@ -876,7 +863,7 @@ mod tests {
     #[test]
     fn a_blocked_release_gets_a_warning_although_another_machine_runs_it() {
         let all = members(&[("a", node("1")), ("b", node("2"))]);
-        let plan = Plan::insisting("a", &all, &two(), true, &[]).unwrap().0;
+        let plan = Plan::insisting("a", &all, &two(), &[]).unwrap().0;
         let [Claim { version, .. }] = two();
         let mut ledger = Ledger::default();
         ledger.bar(version);
@@ -889,7 +876,7 @@ mod tests {
     #[test]
     fn a_plan_for_one_machine_warns_only_if_the_release_was_tried_elsewhere() {
         let all = members(&[("a", node("1")), ("b", node("1"))]);
-        let plan = Plan::insisting("a", &all, &two(), true, &[]).unwrap().0;
+        let plan = Plan::insisting("a", &all, &two(), &[]).unwrap().0;
         let warns = |ledger: &Ledger| [false, true].map(|is_only| plan.doubt(&all, &two(), ledger, is_only).is_some());
         let [Claim { version, .. }] = two();
 
@@ -909,7 +896,7 @@ mod tests {
         let refused = |state: MemberState, without: &[String]| {
             let mut all = members(&[("a", node("1")), ("b", node("1"))]);
             all.push(("c".to_owned(), state));
-            Plan::new("a", &all, &two(), true, without).map(|plan| plan.others.len()).map_err(|obstacle| obstacle.text)
+            Plan::new("a", &all, &two(), without).map(|plan| plan.others.len()).map_err(|obstacle| obstacle.text)
         };
         let advice = "; correct that, or leave it out by '--without c'";
         let report = |report| MemberState::Report(Box::new(report));
@@ -939,7 +926,7 @@ mod tests {
         let insist = |report: Report| {
             let mut all = members(&[("a", node("1")), ("b", report)]);
             all.push(("c".to_owned(), MemberState::Away("failed")));
-            Plan::insisting("a", &all, &two(), true, &[])
+            Plan::insisting("a", &all, &two(), &[])
         };
 
         let (plan, excused) = insist(Report { problem: Some("no disk".to_owned()), ..node("1") }).unwrap();
@@ -961,9 +948,8 @@ mod tests {
         let down = Report { is_server: true, is_kubernetes_down: true, problem, ..node("1") };
         let mut all = members(&[("a", node("1")), ("b", Report { is_server: true, ..node("1") }), ("c", down)]);
         all.extend(["d", "e"].map(|name| (name.to_owned(), MemberState::FORGOTTEN)));
-        let insist = |without: &str| {
-            Plan::insisting("a", &all, &two(), true, &Vec::from_iter(without.chars().map(String::from)))
-        };
+        let insist =
+            |without: &str| Plan::insisting("a", &all, &two(), &Vec::from_iter(without.chars().map(String::from)));
 
         assert_eq!(names(&insist("").unwrap().0), ["c", "b"]);
         assert_eq!(["cd", "de", "cde"].map(|without| insist(without).is_ok()), [false, false, true]);
@@ -978,7 +964,7 @@ mod tests {
         };
         let plan = |first: Report, without: &[String]| {
             let all = members(&[("a", first), ("b", cut_off(&["c"])), ("c", cut_off(&["a", "b"]))]);
-            Plan::new("a", &all, &two(), true, without).map(|plan| plan.others.len()).ok()
+            Plan::new("a", &all, &two(), without).map(|plan| plan.others.len()).ok()
         };
         let without = ["c".to_owned()];
 
@@ -1023,7 +1009,7 @@ mod tests {
     #[test]
     fn a_report_of_another_version_is_read() {
         let read: Report = serde_json::from_str(r#"{"version": "1", "more": 1}"#).unwrap();
-        assert_eq!(read, node("1"));
+        assert_eq!(read, Report { drains_itself: false, ..node("1") });
 
         let act = RemoteAction::Install {
             version: "0.1.0-20270101.000000".to_owned(),

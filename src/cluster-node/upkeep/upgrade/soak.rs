@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::checks::{Check, Results};
 use crate::upgrade::trial::DEFAULT_TRIAL_TIMEOUT;
-use crate::upgrade::{Version, install_only, legacy_blame};
+use crate::upgrade::{Version, blame, install_only};
 use base::UnixTime;
 use findings::{Finding, Kind};
 
@@ -66,7 +66,7 @@ pub enum Stage {
         /// The fault, if it came after the trial. The fault of a trial is in the status of the image instead.
         late_fault: Option<String>,
         /// Whether the release is barred.
-        #[serde(rename = "blame", with = "legacy_blame")]
+        #[serde(rename = "blame", with = "blame")]
         is_final: bool,
     },
 }

@@ -39,8 +39,6 @@ pub struct Survey<'a> {
     pub own: &'a str,
     /// All members, including the coordinator and those that gossip has forgotten.
     pub members: &'a [(String, MemberState)],
-    /// Whether the coordinator can drain other nodes.
-    pub can_drain: bool,
 }
 
 /// The upgrade of one machine, which a [`Coordinator`](crate::upgrade::coordinator::Coordinator) performs.
@@ -346,8 +344,8 @@ impl Troubles {
                 report.overlook_errors();
                 if has(report, release) {
                     report.version = release.version_for(&report.architecture).map(Version::to_string);
-                } else if report.kubernetes.is_some() && !report.drains_itself && !survey.can_drain {
-                    cause = Some(format!("it is too old to drain itself; type '{INSTALL_NOW}' on a server"));
+                } else if let Some(obstacle) = report.drain_obstacle() {
+                    cause = Some(obstacle.to_owned());
                 } else {
                     // Only a machine with `MAX_FAILED_TURNS` failures has a cause at this index.
                     cause = self.failures.get(name).and_then(|causes| causes.get(MAX_FAILED_TURNS - 1)).cloned();
@@ -359,7 +357,7 @@ impl Troubles {
         }
 
         let without: Vec<String> = left_out.keys().cloned().collect();
-        let plan = Plan::new(survey.own, &members, &release.files, survey.can_drain, &without);
+        let plan = Plan::new(survey.own, &members, &release.files, &without);
         let order = plan.iter().flat_map(|plan| &plan.order).filter(|target| is_due(&target.name));
         for target in order.filter(|target| open.is_none_or(|attempt| attempt.node == target.name)) {
             let Some((_, report)) = survey.reports().find(|(name, _)| **name == target.name) else { continue };

@@ -93,7 +93,7 @@ impl<'a> Process<'a> {
         }
 
         match self.unit.last_exit? {
-            _ if self.unit.reason() == Some(Reason::ExecFailed) => Some((Code::NO_FILE, self.unit.why.clone()?)),
+            _ if self.unit.reason == Some(Reason::ExecFailed) => Some((Code::NO_FILE, self.unit.why.clone()?)),
             ExitReason::Code(NOT_FOUND) => Some((Code::NO_FILE, format!("can't find command '{file}'"))),
             ExitReason::Code(NOT_EXECUTABLE) => {
                 Some((Code::NOT_EXECUTABLE, format!("command at '{file}' is not executable")))
@@ -112,7 +112,7 @@ impl<'a> Process<'a> {
             UnitState::Up | UnitState::Waiting | UnitState::Starting => State::Starting,
             UnitState::Stopping | UnitState::Stuck => State::Stopping,
             UnitState::Backoff if unit.failed_starts.is_some() => State::Backoff,
-            UnitState::Failed if unit.reason() == Some(Reason::GaveUp) => State::Fatal,
+            UnitState::Failed if unit.reason == Some(Reason::GaveUp) => State::Fatal,
             // The process of a Procfile is retried for ever, but must not pass a health check meanwhile.
             UnitState::Backoff if self.program.priority.is_none() => {
                 if unit.restarts >= PROCFILE_RETRIES {

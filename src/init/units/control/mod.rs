@@ -6,7 +6,6 @@ pub mod command_shutdown;
 pub mod init_compat;
 mod json;
 mod last_exit;
-mod legacy_reason;
 pub mod reexec;
 mod reload_report;
 pub mod request;

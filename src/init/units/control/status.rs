@@ -8,7 +8,7 @@ use std::path::Path;
 use serde::{Deserialize, Deserializer};
 
 use super::json::{Json, list, name, objects};
-use super::{ReexecCounts, Reload, Usage, legacy_reason};
+use super::{ReexecCounts, Reload, Usage};
 use crate::unit::{ExitReason, Goal, Operation, Reason, RequestCounts, Transition, UnitState, UnitView};
 use base::Time;
 
@@ -133,7 +133,7 @@ pub struct UnitStatus {
     pub state: UnitState,
     /// The reason for the state as a text for people, if there is one to report.
     pub why: Option<String>,
-    /// The reason as a value. Programs call [`UnitStatus::reason`], because an older PID 1 does not write it.
+    /// Why the unit is off, stopping, in backoff or failed, as a value. `None` also for a reason of a later version.
     #[serde(default, deserialize_with = "known_reason")]
     pub reason: Option<Reason>,
     /// The pid of its main process.
@@ -391,11 +391,6 @@ impl UnitStatus {
             usage: None,
             history: view.history.transitions().map(|one| HistoryEntry::new(one, now, wall)).collect(),
         }
-    }
-
-    /// Why the unit is off, stopping, in backoff or failed.
-    pub fn reason(&self) -> Option<Reason> {
-        self.reason.or_else(|| legacy_reason::parse(self.why.as_deref()?))
     }
 
     /// Whether the unit is in its intended state: up, done or skipped; for a job also off, or while it runs or is

@@ -148,8 +148,7 @@ pub fn activate(paths: &Paths, content: &[u8], effects: &BTreeSet<Effect>, await
 
 /// The enabled units of those `chosen` effects that are among the `effects` of the change.
 fn affected_units(table: &[UnitStatus], effects: &BTreeSet<Effect>, chosen: &[Effect]) -> Vec<&'static str> {
-    let is_disabled =
-        |name: &str| table.iter().any(|unit| unit.name == name && unit.reason() == Some(Reason::Disabled));
+    let is_disabled = |name: &str| table.iter().any(|unit| unit.name == name && unit.reason == Some(Reason::Disabled));
     // On a new stick the agent does not run yet. The unit `wg0` loads the firewall, too, so it is restarted instead.
     let wg0_replaces_agent = new_stick::holds_node(table) && !effects.contains(&Effect::WireGuard);
 

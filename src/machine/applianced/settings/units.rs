@@ -15,7 +15,7 @@ use super::partition::Partition;
 use base::Context;
 use base::logging::reason;
 use base::text::printable;
-use findings::{Finding, Kind, Severity, legacy_key};
+use findings::{Finding, Kind, Severity, message_key};
 use node::files::{Location, replace_bytes};
 use node::machine::appliance_status;
 use node::machine::config_state::{self, Lock};
@@ -138,7 +138,7 @@ fn check() -> base::Result<Vec<Finding>> {
     Ok(report
         .warnings
         .iter()
-        .map(|warning| legacy_key::finding(Severity::Warning, Kind::Config, printable(warning)))
+        .map(|warning| message_key::finding(Severity::Warning, Kind::Config, printable(warning)))
         .collect())
 }
 

@@ -15,7 +15,7 @@ use base::logging::reason;
 use node::{Paths, lock};
 use upkeep::upgrade::boot_loader::BootLoader;
 use upkeep::upgrade::esp::{ENTRY_DIRECTORY, EspAction, EspFacts, IMAGE_DIRECTORY};
-use upkeep::upgrade::{Version, kernel_arguments, legacy_grub, uki};
+use upkeep::upgrade::{Version, grub_menu, kernel_arguments, uki};
 
 /// After a power cut, a leftover file may point to free clusters. Without `errors=continue`, its removal would make the
 /// ESP read-only.
@@ -75,7 +75,7 @@ impl Esp {
 
         facts.image_files = self.files_in(IMAGE_DIRECTORY)?.into_iter().map(|(name, _)| name).collect();
         let script = fs::read_to_string(self.image_path("grub.cfg"));
-        facts.has_old_script = script.is_ok_and(|script| legacy_grub::is_old_script(&script));
+        facts.has_old_script = script.is_ok_and(|script| grub_menu::is_old_script(&script));
 
         facts.command_lines = facts.image_files.iter().filter_map(|name| self.built_in_command_line(name)).collect();
         Ok(facts)

@@ -32,7 +32,7 @@ const MESH_UNITS: [&str; 3] = ["wg0", "gossip", "node-agent"];
 pub(super) fn prepare(paths: &Paths, running: &Version) {
     let baseline = baseline(paths, running);
     let stored = FILE.intact(paths).filter(|record| record.soak.version == *running);
-    let Some(mut record) = stored.or_else(|| legacy_record(paths, running, &baseline)) else { return };
+    let Some(mut record) = stored.or_else(|| record_from_ledger(paths, running, &baseline)) else { return };
     if record.soak.stage != Stage::Installed {
         return;
     }
@@ -53,7 +53,7 @@ pub(super) fn prepare(paths: &Paths, running: &Version) {
 
 /// The record for an image that 0.2.0 has installed. That version stores neither a record nor checks, but its ledger
 /// shows whether a rollout has brought the image.
-fn legacy_record(paths: &Paths, running: &Version, baseline: &Baseline) -> Option<Record> {
+fn record_from_ledger(paths: &Paths, running: &Version, baseline: &Baseline) -> Option<Record> {
     let is_rolled_out = upgrade_state::ledger(paths).ledger.open_attempt().is_some_and(|it| it.version == *running);
     let has_window = Host::new(paths).config_or_warn().is_some_and(|config| config.upgrade().window.is_some());
     if !baseline.checks.is_empty() || !is_rolled_out || !has_window {

@@ -2,7 +2,6 @@
 
 use std::fs;
 use std::net::UdpSocket;
-use std::path::PathBuf;
 use std::sync::mpsc;
 use std::thread::sleep;
 use std::time::{Duration, Instant};

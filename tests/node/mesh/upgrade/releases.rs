@@ -4,7 +4,6 @@ use std::fs;
 
 use crate::machine::site::Site;
 use crate::machine::{Machine, Outcome, await_connected, eventually, no_machines, succeeded};
-use crate::released::no_releases;
 use kit::need;
 
 /// Makes the machine read its channel. The command is repeated while the agent runs the same one.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::{source, ssh_agent};
 use crate::commands::arguments::SharedConfigRequest;
-use crate::commands::nodes::{self, Verifiers};
+use crate::commands::nodes;
 use config::shared_config::{Layer, effective, mistakes, with_keys};
 use config::{NodeYaml, common_values};
 use node::files::{self, Location};
@@ -20,7 +20,6 @@ use upkeep::settings::shared_config::authoring::{self, Draft};
 use upkeep::settings::shared_config::history::History;
 use upkeep::settings::shared_config::link::NAMESPACE;
 use upkeep::settings::way_in::Lockout;
-use upkeep::upgrade::ssh_format::is_ed25519;
 use upkeep::upgrade::ssh_signature::{self, SshSignature};
 
 /// The result of the last `edit --all`, for another try after a failed signature or a missed confirmation.
@@ -199,10 +198,6 @@ fn apply(paths: &Paths, name: &str, content: &[u8], timeout: Duration, is_forced
             unusable(name, format!("{cause}; sign its statement with 'ssh-keygen -Y sign -n {NAMESPACE} -f KEY'"))
         })?,
     };
-    if !is_ed25519(&signature.key) {
-        check_older_machines(paths, name, is_forced)?;
-    }
-
     if draft.procedure == Procedure::Try {
         print_text(&format!(
             "This change can cut you off, so only this machine tries it, for {} s.\n\
@@ -242,29 +237,6 @@ fn apply(paths: &Paths, name: &str, content: &[u8], timeout: Duration, is_forced
         return Err(refusal(text.to_owned()));
     }
     print_text(&format!("version {version} is applied on this machine, on trial\n"))
-}
-
-/// For a signature by a key other than Ed25519: fails if a machine cannot verify it, unless `is_forced`. Warns of the
-/// machines that have not answered, because they may have the same limit.
-fn check_older_machines(paths: &Paths, name: &str, is_forced: bool) -> Result<(), Failure> {
-    let effect = "an older image verifies only keys of the type ed25519, and takes neither this version nor a \
-                  later one until its upgrade";
-    let Verifiers { older, mut silent, .. } = nodes::verifiers(paths)
-        .unwrap_or_else(|_| Verifiers { silent: vec!["the other nodes".to_owned()], ..Verifiers::default() });
-    if !older.is_empty() && !is_forced {
-        let names = older.join(", ");
-        return Err(unusable(
-            name,
-            format!("{effect}; upgrade {names} first, sign with such a key, or insist with --force"),
-        ));
-    }
-
-    silent.extend(older);
-    if silent.is_empty() {
-        Ok(())
-    } else {
-        print_text(&format!("warning: {effect}; this may concern {}\n", silent.join(", ")))
-    }
 }
 
 /// Describes a change before it is made, because the session may not survive it.

@@ -93,31 +93,6 @@ fn width() -> usize {
     terminal::size(io::stdout()).map_or(usize::MAX, |(width, _)| width)
 }
 
-/// The names of the other nodes that may refuse a signature by a key that is not of the type `ssh-ed25519`.
-#[derive(Default)]
-pub(super) struct Verifiers {
-    /// These machines follow cluster.yaml, but refuse such a signature.
-    pub older: Vec<String>,
-    /// These nodes run a version that does not know cluster.yaml at all.
-    pub oldest: Vec<String>,
-    /// These nodes have not answered.
-    pub silent: Vec<String>,
-}
-
-/// Asks all nodes which signatures they verify.
-pub(super) fn verifiers(paths: &Paths) -> Result<Verifiers, Failure> {
-    let mut found = Verifiers::default();
-    for row in query_all(paths)?.nodes.into_iter().filter(|row| !row.is_own) {
-        match row.summary.config {
-            Some(config) if config.is_machine && !config.verifies_all_keys => found.older.push(row.name),
-            Some(_) => {}
-            None if row.summary.healthy.is_some() => found.oldest.push(row.name),
-            None => found.silent.push(row.name),
-        }
-    }
-    Ok(found)
-}
-
 /// The digests of the shareable values of each other machine that answers.
 pub(super) fn own_values(paths: &Paths) -> Result<Vec<BTreeSet<String>>, Failure> {
     let mut digests = Vec::new();
@@ -241,7 +216,6 @@ fn silence(peer: &Peer) -> String {
         (Some(reason), _) => format!("it is refused: {reason}"),
         _ if peer.status != Status::Alive.word() => format!("gossip shows it as {}", peer.status),
         (None, Some(why)) => format!("its tunnel is down: {why}"),
-        (None, None) if peer.version.is_none() => "it is alive and connected, but of an older version".to_owned(),
         (None, None) => "gossip shows it as alive: its node-agent is stopped or busy".to_owned(),
     }
 }

@@ -7,8 +7,7 @@ use std::time::Duration;
 
 use log::{info, warn};
 
-use super::channel_files::{self, Channel};
-use super::legacy_signers;
+use super::channel_files::Channel;
 use super::rollout::{self, Rollout, Scope};
 use crate::upgrade::install::discard;
 use crate::upgrade::peers::Peers;
@@ -23,7 +22,6 @@ use node::machine::image::NOT_AN_APPLIANCE;
 use node::machine::upgrade_state;
 use node::{Failure, Host, clock, lock, print_text, runtime};
 use upkeep::lease::{Reason, Urgency};
-use upkeep::upgrade::channel::Listing;
 use upkeep::upgrade::ledger::Ledger;
 use upkeep::upgrade::manifest::Claim;
 use upkeep::upgrade::rollout::MemberState;
@@ -206,24 +204,11 @@ impl Keeper<'_> {
 
         // The files of the replaced release are removed first, to make room.
         self.channel.keep_only(wanted.iter().map(|listing| &listing.claim));
-        wanted.into_iter().map(|listing| self.fetch(listing)).collect()
+        wanted.into_iter().map(|listing| self.channel.fetch(listing)).collect()
     }
 
     fn cause(&self, (PollError::Unavailable(cause) | PollError::Refused(cause)): &PollError) -> String {
         format!("{}: {cause}", self.settings.channel)
-    }
-
-    /// Stores the file of `listing`, unless a machine that needs it could not verify its signature.
-    fn fetch(&self, listing: Listing) -> Result<Claim, PollError> {
-        let name = listing.file.clone();
-        let claim = self.channel.fetch(listing)?;
-        let path = self.channel.path(&claim);
-        let objection = File::open(&path).ok().and_then(|file| legacy_signers::objection(&self.peers, &file, &claim));
-        let Some(objection) = objection else { return Ok(claim) };
-
-        // The file is removed. Otherwise this copy would keep its signature after the channel's file is signed anew.
-        channel_files::remove_or_warn(&path);
-        Err(PollError::Refused(format!("{name}: {objection}")))
     }
 
     /// All members with their states, their ledgers, their windows, and whether etcd needs them.
@@ -251,8 +236,7 @@ impl Keeper<'_> {
         let members = self.members()?;
         let own = &self.peers.own;
         let before = self.ledger.clone();
-        let can_drain = k3s::is_server(self.peers.paths, &own.config)?;
-        let survey = Survey { own: &own.name, members: &members, can_drain };
+        let survey = Survey { own: &own.name, members: &members };
         let turn = self.scheduler.surveyed(self.now()?, &self.settings, survey, &mut self.ledger);
 
         self.store()?;

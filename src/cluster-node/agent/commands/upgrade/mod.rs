@@ -2,7 +2,6 @@
 
 pub(crate) mod channel;
 mod channel_files;
-mod legacy_signers;
 pub(crate) mod rollout;
 mod signing;
 

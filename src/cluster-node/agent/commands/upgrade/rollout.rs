@@ -19,7 +19,7 @@ use node::machine::{appliance_status, upgrade_state};
 use node::{Failure, Paths, clock, lock, print_text};
 use upkeep::lease::{Obstacle, Quorum, Reason, Urgency};
 use upkeep::upgrade::Version;
-use upkeep::upgrade::coordinator::{Action, Coordinator, DRAIN_TIMEOUT, Event, MAX_STOP_TIME};
+use upkeep::upgrade::coordinator::{Action, Coordinator, MAX_STOP_TIME};
 use upkeep::upgrade::manifest::Claim;
 use upkeep::upgrade::rollout::{self, MemberState, Phase, Plan, RemoteAction, Report};
 
@@ -64,7 +64,6 @@ pub(super) fn command(
     peers.orders_soak = matches!(scope, Scope::Only(_));
     let rollout = Rollout { peers: &peers, files, claims: &claims, urgency };
     let (plan, excused) = rollout.plan(scope, without)?;
-    super::legacy_signers::require_verifiable(paths, files, &plan)?;
 
     for (name, why) in &plan.left_out {
         print_line(&format!("{name}: left out: {why}"))?;
@@ -157,14 +156,12 @@ impl Rollout<'_> {
     /// Makes the plan, and waits for transient obstacles to clear. Also returns the excused members, which may be
     /// unreachable or have errors during the rollout.
     fn plan(&self, scope: Scope<'_>, without: &[String]) -> Result<(Plan, Vec<String>), Failure> {
-        let Peers { paths, own, .. } = self.peers;
-        let can_drain = k3s::is_server(paths, &own.config)?;
         let started = Instant::now();
         loop {
             let members = self.peers.all_members()?;
-            match self.plan_for(&members, scope, can_drain, without) {
+            match self.plan_for(&members, scope, without) {
                 Ok((plan, excused)) => {
-                    let ledger = upgrade_state::ledger(paths).ledger;
+                    let ledger = upgrade_state::ledger(self.peers.paths).ledger;
                     if scope != Scope::All
                         && let Some(warning) = plan.doubt(&members, self.claims, &ledger, self.peers.orders_soak)
                     {
@@ -184,16 +181,15 @@ impl Rollout<'_> {
         &self,
         members: &[(String, MemberState)],
         scope: Scope<'_>,
-        can_drain: bool,
         without: &[String],
     ) -> Result<(Plan, Vec<String>), rollout::Obstacle> {
         let own = &self.peers.own.name;
-        let insisting = || Plan::insisting(own, members, self.claims, can_drain, without);
+        let insisting = || Plan::insisting(own, members, self.claims, without);
         match scope {
             Scope::All => {
                 let mut members = members.to_vec();
                 members.retain(|(name, state)| *state != MemberState::FORGOTTEN || without.contains(name));
-                Ok((Plan::new(own, &members, self.claims, can_drain, without)?, without.to_vec()))
+                Ok((Plan::new(own, &members, self.claims, without)?, without.to_vec()))
             }
             Scope::Running => insisting(),
             Scope::Only(name) => {
@@ -205,19 +201,7 @@ impl Rollout<'_> {
 
     /// Performs `plan`. The `excused` nodes may be unreachable, or have errors.
     pub fn run(&self, plan: Plan, excused: &[String]) -> Result<(), Stop> {
-        let paths = self.peers.paths;
-        let config = &self.peers.own.config;
         let is_unattended = self.peers.is_unattended;
-        // An interrupted rollout may have left a node cordoned. If the API is down, an unattended rollout goes on, and
-        // so does one that excuses this node: the release may be the fix for the API.
-        if k3s::is_server(paths, config)?
-            && let Err(cause) = k3s::uncordon_drained(paths, config)
-            && !is_unattended
-            && !excused.contains(&self.peers.own.name)
-        {
-            let failure = failed(format!("k3s does not answer: {cause}; look at the unit k3s (nothing was changed)"));
-            return Err(failure.into());
-        }
 
         let needed = if plan.others.is_empty() { &[] } else { self.files };
         let urls = needed.iter().map(|file| self.url(file)).collect::<Result<Vec<_>, _>>()?;
@@ -237,15 +221,13 @@ impl Rollout<'_> {
                 _ => {}
             }
             let printed = lines.into_iter().try_for_each(|line| print_line(&line));
-            // If the terminal has gone, the rollout still waits for the current node and uncordons it. It stops before
-            // its next change.
-            let goes_on_without_terminal =
-                matches!(action, Action::Ask(_, RemoteAction::Report) | Action::Poll(_) | Action::Uncordon);
+            // If the terminal has gone, the rollout still waits for the current node. It stops before its next change.
+            let goes_on_without_terminal = matches!(action, Action::Ask(_, RemoteAction::Report) | Action::Poll(_));
             if !goes_on_without_terminal {
                 printed?;
             }
 
-            let event = match action {
+            let report = match action {
                 Action::Ask(node, request) => {
                     if let RemoteAction::Install { version, .. } = &request
                         && current_node.as_ref() != Some(&node)
@@ -261,8 +243,6 @@ impl Rollout<'_> {
                     sleep(POLL_INTERVAL);
                     self.ask(&node, RemoteAction::Report, &mut meter)
                 }
-                Action::Drain(name) => Event::Kubernetes(k3s::drain_remote(paths, config, &name, DRAIN_TIMEOUT)),
-                Action::Uncordon => Event::Kubernetes(k3s::uncordon_drained(paths, config).map(|()| String::new())),
                 Action::UpgradeSelf(file) => {
                     self.begin_turn(&self.peers.own.name, &self.claims[file].version, excused)?;
                     return self.upgrade_own(&self.files[file], &self.claims[file].version);
@@ -272,7 +252,7 @@ impl Rollout<'_> {
                     return result.map_err(|text| Stop { cause, failure: failed(text) });
                 }
             };
-            action = coordinator.handle(started.elapsed(), event);
+            action = coordinator.handle(started.elapsed(), report);
         }
     }
 
@@ -326,7 +306,7 @@ impl Rollout<'_> {
     }
 
     /// Like [`Peers::ask`]. `meter` shows the progress while the node installs, and ends its line afterwards.
-    fn ask(&self, node: &str, request: RemoteAction, meter: &mut Option<Meter>) -> Event {
+    fn ask(&self, node: &str, request: RemoteAction, meter: &mut Option<Meter>) -> Option<Report> {
         let report = self.peers.ask(node, request);
         match &report {
             Some(Report { transfer: Some(transfer), .. }) => {
@@ -335,7 +315,7 @@ impl Rollout<'_> {
             Some(Report { phase: Phase::Installing, .. }) | None => {}
             Some(_) => *meter = None,
         }
-        Event::Answer(report.map(Box::new))
+        report
     }
 
     /// Upgrades this node. Its reboot ends this process.

@@ -8,7 +8,6 @@ use std::path::Path;
 use log::info;
 use sha2::{Digest, Sha512};
 
-use super::legacy_signers::signer;
 use crate::commands::config::ssh_agent;
 use crate::upgrade::source::{UpgradeFile, refused};
 use base::logging::reason;
@@ -16,7 +15,8 @@ use node::machine::image::read_manifest;
 use node::{Failure, Paths, files};
 use upkeep::settings::shared_config::link::signers_of;
 use upkeep::upgrade::manifest;
-use upkeep::upgrade::ssh_signature::{NAMESPACE, armor, signed_data};
+use upkeep::upgrade::ssh_format::KeyId;
+use upkeep::upgrade::ssh_signature::{self, MAX_SIGNATURE_BYTES, NAMESPACE, armor, signed_data};
 
 /// The signed copy is an unnamed temporary file, on the file system of this path.
 const COPY: &str = "/var/lib/cluster-os/upgrade.part";
@@ -68,4 +68,13 @@ fn copy_and_hash(paths: &Paths, mut from: &File) -> io::Result<UnsignedCopy> {
         length += count as u64;
     }
     Ok(UnsignedCopy { file: copy, length, sha512: digest.finalize().to_vec() })
+}
+
+/// The key that the SSH signature at the end of a file names.
+fn signer(file: &File) -> Option<KeyId> {
+    let length = file.metadata().ok()?.len();
+    let start = length.saturating_sub(MAX_SIGNATURE_BYTES);
+    let mut tail = vec![0; usize::try_from(length - start).ok()?];
+    file.read_exact_at(&mut tail, start).ok()?;
+    ssh_signature::signer(&tail)
 }

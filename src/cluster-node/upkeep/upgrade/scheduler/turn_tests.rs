@@ -64,7 +64,7 @@ impl Keeper {
     fn next(&mut self, hours: u32, version: &str, states: [MemberState; 3]) -> Option<String> {
         let settings = settings();
         let members = Vec::from_iter(["a", "b", "c"].map(str::to_owned).into_iter().zip(states));
-        let survey = Survey { own: "a", members: &members, can_drain: false };
+        let survey = Survey { own: "a", members: &members };
         let claim = Claim { architecture: Architecture::default(), version: version.parse().unwrap() };
 
         let end = self.now + hours * HOUR;
@@ -207,7 +207,7 @@ fn only_a_machine_without_an_error_and_with_the_same_units_shortens_a_soak() {
     let has_soaked = |other: Report| {
         let own = Report { tested_units: Some(1), ..report("2", Some(Standing::Soaking(HOUR))) };
         let members = [("a".to_owned(), answers(own)), ("b".to_owned(), answers(other))];
-        Survey { own: "a", members: &members, can_drain: false }.has_soaked_for("a")
+        Survey { own: "a", members: &members }.has_soaked_for("a")
     };
     let alike = Report { tested_units: Some(1), ..report("2", None) };
 

@@ -60,7 +60,7 @@ pub fn systemd_state(unit: &UnitStatus) -> SystemdState {
 
 /// The `SubState` of a stopping unit, derived from the reason for its state.
 fn stopping_sub_state(unit: &UnitStatus) -> &'static str {
-    match unit.reason() {
+    match unit.reason {
         Some(Reason::StopCommand) => "stop",
         Some(Reason::Killed) => "stop-sigkill",
         Some(Reason::FinishCommand) => "stop-post",
@@ -192,7 +192,7 @@ pub fn result(unit: &UnitStatus) -> &'static str {
     if !matches!(unit.state, UnitState::Backoff | UnitState::Failed | UnitState::Stuck) {
         return "success";
     }
-    match (unit.reason(), unit.last_exit) {
+    match (unit.reason, unit.last_exit) {
         _ if unit.state == UnitState::Stuck => "timeout",
         (Some(Reason::StartTimeout), _) => "timeout",
         (Some(Reason::GaveUp), _) => "start-limit-hit",
@@ -270,23 +270,23 @@ mod tests {
         let cases = [
             ("up", None, "active", "running", (0, 1, 0)),
             ("done", None, "active", "exited", (0, 1, 0)),
-            ("waiting", Some("waiting for db"), "activating", "start", (3, 1, 3)),
-            ("starting", Some("not ready yet"), "activating", "start", (3, 1, 3)),
-            ("backoff", Some("it exited with status 1"), "activating", "auto-restart", (3, 1, 3)),
-            ("stopping", Some("the stop signal was sent"), "deactivating", "stop-sigterm", (3, 1, 3)),
-            ("stopping", Some("its stop command runs"), "deactivating", "stop", (3, 1, 3)),
-            ("stopping", Some("it was killed"), "deactivating", "stop-sigkill", (3, 1, 3)),
-            ("stopping", Some("its finish command runs"), "deactivating", "stop-post", (3, 1, 3)),
-            ("stopping", Some("its finish command was killed"), "deactivating", "final-sigkill", (3, 1, 3)),
+            ("waiting", None, "activating", "start", (3, 1, 3)),
+            ("starting", None, "activating", "start", (3, 1, 3)),
+            ("backoff", Some(Reason::Exited), "activating", "auto-restart", (3, 1, 3)),
+            ("stopping", None, "deactivating", "stop-sigterm", (3, 1, 3)),
+            ("stopping", Some(Reason::StopCommand), "deactivating", "stop", (3, 1, 3)),
+            ("stopping", Some(Reason::Killed), "deactivating", "stop-sigkill", (3, 1, 3)),
+            ("stopping", Some(Reason::FinishCommand), "deactivating", "stop-post", (3, 1, 3)),
+            ("stopping", Some(Reason::FinishKilled), "deactivating", "final-sigkill", (3, 1, 3)),
             ("stuck", None, "failed", "failed", (3, 0, 3)),
             ("failed", None, "failed", "failed", (3, 0, 3)),
             ("off", None, "inactive", "dead", (3, 1, 3)),
-            ("skipped", Some("NODE_K3S_ENABLED is not set"), "inactive", "dead", (3, 1, 3)),
+            ("skipped", None, "inactive", "dead", (3, 1, 3)),
         ];
 
-        for (state, why, active, sub, codes) in cases {
-            let unit = unit(state, why);
-            assert_eq!(systemd_state(&unit), SystemdState { active, sub }, "{state} {why:?}");
+        for (state, reason, active, sub, codes) in cases {
+            let unit = UnitStatus { reason, ..unit(state, None) };
+            assert_eq!(systemd_state(&unit), SystemdState { active, sub }, "{state} {reason:?}");
             let some = [Some(&unit)];
             assert_eq!((is_active(&some), is_failed(&some), status(&unit)), codes, "{state}");
         }
@@ -362,15 +362,14 @@ mod tests {
             assert_eq!(result(&unit), word, "{text}");
         }
 
-        for (why, word) in [
-            ("it was not ready within 30 s; again in 2 s", "timeout"),
-            ("gave up after 3 failures in 1m: it exited with status 1", "start-limit-hit"),
-            ("it sent no WATCHDOG=1 for 3 s; again in 1 s", "watchdog"),
-            ("it asked for its end (WATCHDOG=trigger); again in 1 s", "watchdog"),
-            ("no process could be made: out of memory; again in 1 s", "resources"),
-            ("its program could not be executed: no such file or directory; again in 30 s", "exit-code"),
+        for (reason, word) in [
+            (Reason::StartTimeout, "timeout"),
+            (Reason::GaveUp, "start-limit-hit"),
+            (Reason::Watchdog, "watchdog"),
+            (Reason::ForkFailed, "resources"),
+            (Reason::ExecFailed, "exit-code"),
         ] {
-            assert_eq!(result(&unit("backoff", Some(why))), word, "{why}");
+            assert_eq!(result(&UnitStatus { reason: Some(reason), ..unit("backoff", None) }), word, "{reason:?}");
         }
         assert_eq!(result(&unit("stuck", None)), "timeout");
     }

@@ -1,5 +1,4 @@
-//! Serializes whether a failure bars its release, as the field `blame` of 0.3.0. That image reads the record after a
-//! rollback. Like this one, it tries a release once more after a day if the blame is `unknown`.
+//! Serializes whether a failure bars its release, as the field `blame` of the soak's record.
 
 use serde::{Deserialize, Deserializer, Serializer};
 

@@ -1,5 +1,5 @@
-//! Keys that are derived from the wording of a message that arrives as text: from an older version, from the file of
-//! another process, or as an error of any origin.
+//! Keys that are derived from the wording of a message that arrives as text: from the file of another process, or
+//! as an error of any origin.
 //!
 //! Released nodes have stored mutes and alerts under these keys, so the derivation cannot change. Rewording the start
 //! of such a message ends its mute. A new finding names its key instead.
