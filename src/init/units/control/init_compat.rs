@@ -27,7 +27,7 @@ const NAMES: [(&[u8], CompatInit); 5] = [
     (b"podman-init", CompatInit::Catatonit),
 ];
 /// The path at which older container engines mount tini. A file `init` elsewhere is the init of a machine.
-const LEGACY_TINI_PATH: &[u8] = b"/dev/init";
+const OLD_DOCKER_INIT_PATH: &[u8] = b"/dev/init";
 
 /// The signals of job control, whose default action stops a process.
 const JOB_CONTROL_SIGNALS: [i32; 3] = [libc::SIGTSTP, libc::SIGTTIN, libc::SIGTTOU];
@@ -77,7 +77,7 @@ pub enum LogEvent<'a> {
 impl CompatInit {
     /// The init whose name is `name`, which may be a path; `None` if it is the name of none of them.
     pub fn called(name: &[u8]) -> Option<CompatInit> {
-        if name == LEGACY_TINI_PATH {
+        if name == OLD_DOCKER_INIT_PATH {
             return Some(CompatInit::Tini);
         }
         let file = name.rsplit(|byte| *byte == b'/').next()?;
