@@ -15,14 +15,15 @@ broken=$(version_of 1) good=$(version_of 2)
 # DHCP would give the machine another address.
 address=10.99.0.21
 
-# The broken image has no SSH server. Its other units run, and the trial expects `ssh` after every release.
+# In the broken image node-agent works on the node's data, but PID 1 never hears that it is ready. The trial expects that
+# unit after every release.
 build_broken() {
-    local table=$repo/images/appliance/disk/root/etc/cluster-os/units.d/35-ssh.toml
-    sed 's,^exec = \["applianced"\, "ssh"\]$,exec = ["/none"],' "$table" >"$run/ssh.toml" || return
-    grep -q /none "$run/ssh.toml" || because "$table has another command" || return
+    local table=$repo/rootfs/etc/cluster-os/units.toml
+    sed '/^exec = \["node-agent", "start"\]$/s/\[/["env", "-u", "NOTIFY_SOCKET", /' "$table" >"$run/units.toml" || return
+    ! cmp -s "$table" "$run/units.toml" || because "$table has another command" || return
 
     # shellcheck disable=SC2016 # the inner shell expands them
-    repo=$repo run=$run unshare --mount bash -c "$(declare -f build)"'; mount --bind "$run/ssh.toml" "$1" && build broken 1' - "$table"
+    repo=$repo run=$run unshare --mount bash -c "$(declare -f build)"'; mount --bind "$run/units.toml" "$1" && build broken 1' - "$table"
 }
 
 images() {
@@ -82,17 +83,14 @@ login: {ssh_authorized_keys: [$(<"$run/login.pub")], password_hash: '$password'}
     stored_settings >"$run/node.yaml"
 }
 
-is_blamed_on_ssh() { [[ $(inside initctl logs upgrade) == *"$broken is not good yet: "*ssh* ]]; }
-
 # A reboot ends a trial boot as its timeout of ten minutes would.
 fails_a_trial() {
     offer broken || return
     inside node-agent upgrade "$url" || return
     reboots 2 || return
-    within "$generous" is_blamed_on_ssh || because "the trial says: $(inside initctl logs upgrade)" || return
-    # The new programs have opened the node's data, and run.
     await_status "system     $broken" || return
-    within "$generous" inside systemctl is-active node-agent || return
+    within "$generous" inside node-agent peers || because "node-agent does not run: $(inside initctl status)" || return
+    says "$broken is not good yet" inside initctl logs upgrade || return
 
     reboots 3 || return
     within "$generous" inside true || return
