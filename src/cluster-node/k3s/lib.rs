@@ -21,8 +21,8 @@ mod kubernetes;
 pub mod lan_address;
 mod leaks;
 pub mod lease;
-mod legacy_starts;
 mod plan;
+mod record_seal;
 mod registration;
 pub mod removal;
 mod requirements;
@@ -48,7 +48,6 @@ pub use k3s_binary::judgement::{built_in_refusal, ignored_taints, judge_settings
 pub use kubeconfig::kubeconfig;
 pub use kubernetes::is_server;
 pub use leaks::leaked_token_findings;
-pub use legacy_starts::seal_record;
 pub use registration::{REGISTRATION_FILES, refused_name};
 pub use restart::restart_findings;
 pub use split::split_findings;

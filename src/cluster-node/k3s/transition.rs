@@ -12,7 +12,7 @@ use serde_json::Value;
 use crate::installation::{enabled_role, extra, has_data, living_servers};
 use crate::kubernetes::{Api, KUBELET_KUBECONFIG};
 use crate::plan::{self, Plan};
-use crate::{etcd, legacy_starts};
+use crate::{etcd, record_seal};
 use base::logging::reason;
 use config::Config;
 use findings::{Finding, Kind};
@@ -51,7 +51,7 @@ fn has_history(paths: &Paths, role: Role) -> bool {
 /// What the data last ran with, if that is known.
 pub(crate) fn record(paths: &Paths) -> Option<Setup> {
     let setup = K3S_SETUP.intact(paths)?;
-    if legacy_starts::is_record_stale(paths) { None } else { Some(setup) }
+    if record_seal::is_broken(paths) { None } else { Some(setup) }
 }
 
 /// Removes a record that no longer describes the data.
@@ -124,12 +124,9 @@ pub(crate) fn begin(paths: &Paths, change: &Transition) -> Result<(), Failure> {
         }
     }
 
-    // Removes a stale record first. If the disk is too full for the new record, the stale one would otherwise be valid
-    // again.
-    if legacy_starts::is_record_stale(paths) {
-        remove_record(paths);
+    if let Err(error) = record_seal::migrate(paths) {
+        warn!("unable to remove the seal of {}: {}; check the disk", K3S_SETUP.path(paths).display(), reason(&error));
     }
-    legacy_starts::record_own_start(paths);
 
     let record = change.new.after(change.last.unwrap_or_default());
     if change.last != Some(record)

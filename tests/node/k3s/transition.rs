@@ -85,6 +85,71 @@ fn a_server_moves_by_one_minor_version_after_a_snapshot() {
     assert_eq!(try_start(&mut server, "1.36.2", "k3s: {ignore: [version-1.36]}"), None);
 }
 
+const RECORD: &str = "var/lib/rancher/k3s/clusteros-setup.json";
+const SEAL: &str = "var/lib/rancher/k3s/clusteros-setup.seal";
+const CERTIFICATE: &str = "var/lib/rancher/k3s/agent/client-kubelet.crt";
+
+/// Writes what 0.4.1 has left after a start of k3s 1.34.2.
+fn start_by_0_4_1(server: &mut Sandbox) {
+    assert_eq!(try_start(server, "1.34.2", "k3s: {ignore: [version-1.34]}"), None);
+    for file in [RECORD, SEAL, CERTIFICATE] {
+        let stored = format!("{}/tests/data/stored/0.4.1/k3s/{file}", env!("CARGO_MANIFEST_DIR"));
+        std::fs::copy(stored, server.path(file)).expect("a copy");
+    }
+}
+
+#[test]
+fn a_sealed_record_outlasts_its_seal_also_after_a_rollback_and_a_second_upgrade() {
+    need!(kit::no_namespaces());
+    let mut server = node("sealed", true);
+
+    for _ in 0..2 {
+        start_by_0_4_1(&mut server);
+        assert_refused(&mut server, "1.36.2", "", "skips a minor version");
+
+        assert_eq!(try_start(&mut server, "1.34.2", ""), None);
+        server.write(CERTIFICATE, "renewed by that start");
+
+        // Without a seal, 0.4.1 believes the record too.
+        assert!(!server.path(SEAL).exists());
+        assert_refused(&mut server, "1.36.2", "", "skips a minor version");
+    }
+}
+
+#[test]
+fn a_record_with_a_broken_seal_is_replaced_even_if_the_migration_is_interrupted() {
+    need!(kit::no_namespaces());
+
+    for is_interrupted in [false, true] {
+        let mut server = node("unsealed", true);
+        start_by_0_4_1(&mut server);
+        server.write(CERTIFICATE, "renewed under 0.2.0");
+        if is_interrupted {
+            std::fs::remove_file(server.path(RECORD)).expect("removed");
+        }
+
+        assert_eq!(try_start(&mut server, "1.36.2", ""), None);
+
+        assert!(!server.path(SEAL).exists());
+        assert_refused(&mut server, "1.34.2", "", "1.36.2");
+    }
+}
+
+#[test]
+fn a_broken_seal_stays_until_its_record_is_gone() {
+    need!(kit::no_namespaces());
+    let mut server = node("busy-record", true);
+    start_by_0_4_1(&mut server);
+    server.write(CERTIFICATE, "renewed under 0.2.0");
+    // A mount point can be neither removed nor replaced.
+    server.before = format!("mount --bind {0} {0} || exit 99\n", server.path(RECORD).display());
+
+    assert_eq!(try_start(&mut server, "1.36.2", ""), None);
+
+    assert!(server.path(SEAL).exists());
+    assert_eq!(try_start(&mut server, "1.36.2", ""), None);
+}
+
 #[test]
 fn harmful_options_start_only_on_data_without_a_record() {
     need!(kit::no_namespaces());

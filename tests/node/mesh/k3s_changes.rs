@@ -458,13 +458,15 @@ fn an_outdated_record_of_the_k3s_version_does_not_block_the_start() {
     reboot(&machine);
     eventually("the refusal", || machine.console().contains("skips a minor version"));
 
-    // Starts k3s without updating the record of its version, as an older node-agent would.
+    // Seals the record of the version as 0.4.1 does, and starts k3s without updating it, as 0.2.0 does.
+    machine.run("cd /var/lib/rancher/k3s && cp agent/client-kubelet.crt clusteros-setup.seal");
     machine.run("initctl stop k3s --wait");
     let _k3s = machine.spawn("k3s server");
     eventually("it runs", || machine.shell("netstat -ltn | grep -q :6443").0 == Some(0));
     reboot(&machine);
     await_k3s(&machine, "1.36.1");
     await_status(&machine, "k3s has started unchecked");
+    machine.run("test ! -e /var/lib/rancher/k3s/clusteros-setup.seal");
 }
 
 #[test]

@@ -48,7 +48,6 @@ pub fn start(paths: &Paths) -> Result<(), Failure> {
     boots::start(paths);
     let ended = serve(paths, node);
     outputs::store_failed_jobs(paths);
-    k3s::seal_record(paths);
     boots::stop(paths);
     ended
 }

@@ -9,7 +9,7 @@ use tokio::time::timeout;
 use super::clock;
 use super::renewal::{self, LONG_INTERVAL, SHORT_INTERVAL};
 use crate::installation::enabled_role;
-use crate::{RunChecks, lease, legacy_starts, restart, transition};
+use crate::{RunChecks, lease, restart, transition};
 use config::Config;
 use k3s_policy::Role;
 use node::supervisor::ActiveState;
@@ -64,7 +64,6 @@ impl Task for Watch {
 
 /// Returns the time until the next check, and a warning.
 fn check(paths: &Paths, config: &Config, role: Role, checks: RunChecks) -> (Duration, Option<String>) {
-    legacy_starts::seal_record(paths);
     let Some((reason, trial)) = restart::advance(paths, config, checks) else {
         return tend(paths, config, role, checks);
     };

@@ -6,6 +6,7 @@ pub mod config_state;
 pub mod data_mapping;
 pub mod disk_facts;
 pub mod image;
+pub mod last_good;
 pub mod own_units;
 pub mod pstore;
 pub mod shared_config;

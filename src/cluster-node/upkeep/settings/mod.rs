@@ -6,7 +6,6 @@ pub mod checked_trial;
 pub mod connections;
 pub mod difference;
 pub mod edits;
-pub mod legacy_last_good;
 pub mod origins;
 pub mod repair;
 pub mod shared_config;

@@ -11,7 +11,7 @@ use config::NodeYaml;
 use findings::{Finding, Kind, Severity};
 use node::Paths;
 use node::machine::config_state::Lock;
-use node::machine::shared_config;
+use node::machine::{last_good, shared_config};
 use upkeep::machine_status::Disks;
 use upkeep::settings::change::State;
 use upkeep::settings::source::{self, Choice};
@@ -121,7 +121,7 @@ fn read_partition(paths: &Paths, lock: &Lock, device: &Path, others: &[PathBuf])
         file_problems.push(Finding::from_message(Severity::Warning, Kind::Config, key, text));
     }
 
-    let last_good = rollback::last_good(paths);
+    let last_good = last_good::read(paths);
     let content = content.map_err(String::from);
     let on_partition = content.as_ref().map(|content| content.as_slice()).map_err(String::as_str);
     let Choice { content, problem } =

@@ -20,6 +20,7 @@ use base::text::printable;
 use findings::{Finding, Kind, Severity, key_of};
 use node::Paths;
 use node::machine::config_state::Lock;
+use node::machine::last_good;
 use upkeep::settings::source;
 use upkeep::settings::store::Write;
 
@@ -34,7 +35,7 @@ const MAX_FILE_BYTES: u64 = 1 << 20;
 
 /// Applies a volume to `config_device`, the machine's partition `config`. Returns what the owner should know.
 pub fn apply(paths: &Paths, lock: &Lock, config_device: &Path, has_key_variable: bool) -> Vec<Finding> {
-    let last_good = rollback::last_good(paths);
+    let last_good = last_good::read(paths);
     let has_had_key = last_good.is_some() || has_key_variable;
     let volumes = find(config_device, has_had_key);
     if volumes.is_empty() {

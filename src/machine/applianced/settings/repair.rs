@@ -14,7 +14,7 @@ use base::text::printable;
 use config::NodeYaml;
 use findings::{Finding, Kind, Severity, key_of};
 use node::machine::config_state::Lock;
-use node::machine::shared_config;
+use node::machine::{last_good, shared_config};
 use node::state::keyring;
 use node::{Paths, files};
 use upkeep::settings::change::State;
@@ -108,7 +108,7 @@ fn check(paths: &Paths, stored: Option<&Vec<u8>>, target: Option<&str>, content:
         None => accepts_correction(&machine, content)?,
     }
 
-    let last_good = rollback::last_good(paths);
+    let last_good = last_good::read(paths);
     let present = last_good.as_deref().or(stored).map(Vec::as_slice).unwrap_or_default();
     let state = State::booted_from(present, &shared_config::history(paths));
     match misfit::find_in_repair(paths, &state, content) {
@@ -162,7 +162,7 @@ fn correction(paths: &Paths, partition: &Partition, warn: &mut impl FnMut(&str, 
 /// The names and keys of this machine, whose partition has the file `stored`.
 fn machine(paths: &Paths, stored: Option<&Vec<u8>>) -> Machine {
     let mut machine = Machine::default();
-    for content in rollback::last_good(paths).as_deref().into_iter().chain(stored) {
+    for content in last_good::read(paths).as_deref().into_iter().chain(stored) {
         machine.learn(&NodeYaml::parse(content).config);
     }
     machine.names.extend(activation::generated_name(paths));

@@ -11,8 +11,8 @@ use super::rollback;
 use config::NodeYaml;
 use findings::{Finding, Kind, Severity};
 use node::Paths;
-use node::machine::appliance_status;
 use node::machine::config_state::Lock;
+use node::machine::{appliance_status, last_good};
 use upkeep::settings::change::State;
 use upkeep::settings::difference::Difference;
 
@@ -26,7 +26,7 @@ pub fn store(paths: &Paths, lock: &Lock, state: &mut State) {
     // The new file becomes the last good one only outside a trial. Otherwise the existing last good file, which the
     // previous image may need, gets the copies itself.
     let is_good = !is_on_trial && NodeYaml::parse(&content).is_bootable();
-    let last_good = if is_good { Some(content.clone()) } else { rollback::last_good(paths).and_then(|it| copy(&it)) };
+    let last_good = if is_good { Some(content.clone()) } else { last_good::read(paths).and_then(|it| copy(&it)) };
     match store_on_partition(paths, lock, copy) {
         Ok(()) => {
             if let Some(content) = &last_good {

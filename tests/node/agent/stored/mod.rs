@@ -6,6 +6,7 @@ mod cluster_node;
 #[cfg(feature = "ctl")]
 mod init;
 mod kubernetes;
+mod last_good;
 mod machine;
 
 use std::fs;
