@@ -189,21 +189,20 @@ last_good() {
     within "$generous" is_node1_healthy
 }
 
-# `has_nested_address ADDRESS` succeeds if the stored node.yaml has virtual_ip below `capabilities`, and not at the top.
-has_nested_address() {
-    stored | grep -A 1 '^ *capabilities:' | grep -F "virtual_ip: \"$1\"" &&
-        ! stored | grep ^virtual_ip
+# `has_virtual_ip ADDRESS` succeeds if the stored node.yaml ends with the owner's line, and has no other virtual_ip.
+has_virtual_ip() {
+    [ "$(stored | tail -n 1)" = "virtual_ip: $1 # reserved" ] &&
+        [ "$(stored | grep -c '^ *virtual_ip:')" = 1 ]
 }
 
-# Version 0.1.0 refuses virtual_ip at the top level, and the owner may roll back to it.
 virtual_ip() {
-    inside sh -c '{ cat /etc/cluster-os/node.yaml; echo virtual_ip: 10.99.0.50; } | node-agent config apply -' &&
-        has_nested_address 10.99.0.50 || because "the command has stored: $(stored)" || return
-    with_config_mounted 'echo virtual_ip: 10.99.0.51 >>/mnt/node.yaml' || return
+    inside sh -c '{ cat /etc/cluster-os/node.yaml; echo "virtual_ip: 10.99.0.50 # reserved"; } | node-agent config apply -' &&
+        has_virtual_ip 10.99.0.50 || because "the command has stored: $(stored)" || return
+    with_config_mounted 'sed -i s/10.99.0.50/10.99.0.51/ /mnt/node.yaml' || return
     inside sh -c 'echo b >/proc/sysrq-trigger &' || true
     within "$generous" has_started 3 || return
     within "$generous" is_node1_healthy || return
-    has_nested_address 10.99.0.51 || because "the boot has left: $(stored)"
+    has_virtual_ip 10.99.0.51 || because "the boot has left: $(stored)"
 }
 
 check disk first
@@ -220,7 +219,7 @@ if [ "$failed" = 0 ]; then
     check a-boot-uses-the-last-good-file last_good
     check an-edit-in-etc-gets-a-warning warns_of_edits
     check ssh-copy-id-lasts copies_key
-    check the-virtual-ip-is-stored-for-older-images virtual_ip
+    check the-virtual-ip-stays-where-it-is-written virtual_ip
     # This check comes last, because with the new device the firmware would try the network first at a reboot.
     check a-stick-repairs repair
 fi

@@ -105,11 +105,10 @@ fn check_url(text: &str) -> Result<(), Invalid> {
 
 #[cfg(test)]
 mod tests {
-    use crate::virtual_ip::stored_form;
-    use crate::{NodeYaml, joined, tree};
+    use crate::{NodeYaml, joined};
 
     #[test]
-    fn the_section_is_stored_where_older_versions_accept_it() {
+    fn the_top_level_wins_key_by_key() {
         let written =
             b"alerts: {url: 'https://a/new'}\nroles: {capabilities: {alerts: {url: 'http://old', after: 1m}}}\n";
 
@@ -118,10 +117,6 @@ mod tests {
         assert_eq!(alerts.url.as_deref(), Some("https://a/new"));
         assert_eq!(alerts.after.as_secs(), 60);
         assert_eq!(file.mistakes, vec![]);
-        for stored in [stored_form(written).unwrap().to_vec(), file.config.text().unwrap().as_bytes().to_vec()] {
-            assert!(tree::parse(&stored).unwrap().get("alerts").is_none());
-            assert!(NodeYaml::parse(&stored).config.alerts() == alerts);
-        }
     }
 
     #[test]

@@ -324,8 +324,7 @@ pub(crate) fn read(reader: &mut Reader, sections: &Fields, config: &mut Config) 
 mod tests {
     use super::{Backup, Destination};
     use crate::shared_config::Layer;
-    use crate::virtual_ip::stored_form;
-    use crate::{NodeYaml, joined, tree};
+    use crate::{NodeYaml, joined};
 
     const KEY: &str = "cluster: {auth_key: a2tra2tra2tra2tra2tra2tra2tra2tra2tra2tra2s=}\n";
 
@@ -339,11 +338,10 @@ mod tests {
             let written = format!("backup: {{to: /mnt/a, password: {secret}, env: {{A: {secret}}}, keep_daily: 3}}\n");
             let rewritten = NodeYaml::parse(written.as_bytes()).config.text().unwrap();
 
-            for stored in [&stored_form(written.as_bytes()).unwrap()[..], rewritten.as_bytes()] {
+            for stored in [written.as_bytes(), rewritten.as_bytes()] {
                 let Backup { password, env, retention, .. } = settings(stored);
                 assert_eq!([password.as_str(), env["A"].as_str()], [secret.trim_matches('\''); 2]);
                 assert_eq!(retention.days, 3);
-                assert_eq!(tree::parse(stored).unwrap().get("backup"), None);
             }
         }
     }
@@ -398,14 +396,15 @@ mod tests {
     fn a_placeholder_counts_as_missing_and_yields_to_cluster_yaml() {
         let own =
             "backup: {to: 's3:https://a/YOUR-BUCKET', password: YOUR PASSWORD}\nalerts: {url: 'http://a/YOUR-TOPIC'}\n";
+        let stored = format!("{KEY}roles:\n  capabilities:\n    {}", own.replace('\n', "\n    "));
         let own = format!("{KEY}{own}");
         let config = NodeYaml::parse(own.as_bytes()).config;
         assert!(config.backup().is_err());
         assert_eq!(config.alerts().url, None);
 
         let shared = Layer::new("backup: {to: /mnt/a, password: b}\nalerts: {url: 'http://a/b'}");
-        for own in [own.as_bytes(), &stored_form(own.as_bytes()).unwrap()] {
-            let merged = shared.below(own).unwrap();
+        for own in [own, stored] {
+            let merged = shared.below(own.as_bytes()).unwrap();
             assert_eq!(settings(&merged).password, "b");
             assert!(NodeYaml::parse(&merged).config.alerts().url.is_some());
         }

@@ -6,9 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
-use crate::inherited::{self, get, remove, set};
-use crate::virtual_ip::{MOVED_KEYS, stored_form};
-use crate::{k3s_binary, tree};
+use crate::forms::{self, stored_key};
+use crate::tree::{self, get, remove, set};
+use crate::{inherited, k3s_binary};
 use base::text;
 
 /// The keys that can move, as cluster.yaml names them. The login password does not move, because it must also work in
@@ -32,18 +32,9 @@ const UNTRIED_KEYS: [&str; 4] = ["alerts", "upgrade", "backup", crate::time_zone
 const DIGESTS_COMMENT: &str = "# This file replaces the values of node.yaml that have these digests:";
 const DIGEST_CHARS: usize = 8;
 
-/// Where node.yaml stores a key.
-fn stored_key(key: &str) -> String {
-    if MOVED_KEYS.contains(&key) { format!("roles.capabilities.{key}") } else { key.to_owned() }
-}
-
 /// The values of [`KEYS`] that the owner has chosen in a node.yaml.
 fn chosen(own: &[u8]) -> BTreeMap<&'static str, Value> {
-    let file = match stored_form(own) {
-        Some(stored) => inherited::chosen(&stored),
-        None => inherited::chosen(own),
-    };
-
+    let file = inherited::chosen(own);
     let mut values = BTreeMap::new();
     for key in KEYS {
         if let Some(value) = get(&file, &stored_key(key)) {
@@ -97,7 +88,7 @@ fn moved_digests(shared: &[u8]) -> String {
 /// change of it needs a trial. node.yaml would override the new value for good, so the trial would test nothing.
 pub fn changed_too_early(own: &[u8], shared: &[u8]) -> Option<&'static str> {
     let moved = moved_digests(shared);
-    let shared = tree::parse(shared).ok()?.as_object()?.clone();
+    let shared = tree::sections(shared).ok()?;
 
     for (key, value) in chosen(own) {
         let is_moved = moved.contains(&digest(key, &value));
@@ -121,7 +112,7 @@ fn differs(own: &Value, shared: &Value) -> bool {
 /// too, and those that it has taken over and changed. `None` if there are no such values.
 pub fn without(own: &[u8], shared: &[u8]) -> Option<Vec<u8>> {
     let moved = moved_digests(shared);
-    let shared = tree::parse(shared).ok()?.as_object()?.clone();
+    let shared = tree::sections(shared).ok()?;
 
     let mut repeated = Vec::new();
     for (key, value) in chosen(own) {
@@ -143,9 +134,7 @@ pub fn without(own: &[u8], shared: &[u8]) -> Option<Vec<u8>> {
         return None;
     }
 
-    let stored = stored_form(own);
-    let content = stored.as_deref().map_or(own, Vec::as_slice);
-    let edited = tree::edit(content, |file| {
+    let edited = forms::edit(own, |file| {
         for key in &repeated {
             remove(file, key);
         }

@@ -177,7 +177,7 @@ pub(super) fn has_content(line: &str) -> bool {
 
 /// Splits a text before each line that begins a top-level key. A second YAML document is one chunk, so that none of
 /// its sections is used.
-pub(super) fn chunks(text: &str) -> Vec<&str> {
+fn chunks(text: &str) -> Vec<&str> {
     let mut starts = vec![0];
     let mut offset = 0;
     let mut has_keys = false;
@@ -200,7 +200,7 @@ pub(super) fn chunks(text: &str) -> Vec<&str> {
 }
 
 /// The known section whose name is the first word of a line.
-pub(super) fn section_of(line: &str) -> Option<&'static str> {
+fn section_of(line: &str) -> Option<&'static str> {
     let word = line.trim_start().trim_start_matches(['"', '\'']).split([':', '"', '\'', ' ', '\t']).next()?;
     SECTIONS.into_iter().find(|section| *section == word)
 }

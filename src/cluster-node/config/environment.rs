@@ -1,7 +1,7 @@
 //! The environment variables that configure a node, as ClusterOS names them, and the keys of node.yaml that they set.
 
 use crate::auth_key::AuthKey;
-use crate::{Config, Invalid, alerts, value, virtual_ip};
+use crate::{Config, Invalid, alerts, forms, tree, value, virtual_ip};
 use base::suggest::nearest;
 use mesh::Subnet;
 
@@ -65,6 +65,26 @@ pub fn apply(config: &mut Config, read: impl Fn(&str) -> Option<String>) -> Resu
         mistakes.push(format!("NODE_VIRTUAL_IP or virtual_ip: {conflict}"));
     }
     if mistakes.is_empty() { Ok(changes) } else { Err(mistakes) }
+}
+
+/// Returns the node.yaml `content` with the `changes` that [`apply`] has made to `config`. Without `content`, it returns a
+/// new file, which also lists the defaults.
+///
+/// # Errors
+/// `content` has a syntax error.
+pub fn written(content: Option<&[u8]>, config: &Config, changes: &[Change]) -> base::Result<Vec<u8>> {
+    let values = tree::sections(config.text()?.as_bytes())?;
+    let mut plain = config.clone();
+    plain.roles.capabilities = None;
+
+    forms::edit(content.unwrap_or(plain.text()?.as_bytes()), |file| {
+        for key in changes.iter().map(|change| forms::stored_key(change.key)) {
+            match tree::get(&values, &key) {
+                Some(value) => tree::set(file, &key, value.clone()),
+                None => tree::remove(file, &key),
+            }
+        }
+    })
 }
 
 /// Returns the variables in `names` that look misspelt, each with the likely intended name. Any other variable may

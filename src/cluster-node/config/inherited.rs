@@ -2,8 +2,8 @@
 //!
 //! Such a value comes from the image, from an invitation, or from cluster.yaml itself. It is written at its usual key,
 //! so it also applies before the machine has cluster.yaml, and in an older image. For each such value,
-//! `roles.capabilities.inherited` has a *mark*: the value's source and its digest. Versions from 0.1.0b on accept that
-//! key. A value that the owner edits no longer matches its mark, and so overrides cluster.yaml.
+//! `roles.capabilities.inherited` has a *mark*: the value's source and its digest. The marks and the
+//! functions on sections are of the [stored form](crate::forms). A value that the owner edits no longer matches its mark, and so overrides cluster.yaml.
 //!
 //! A restored machine also has *stand-ins*: copies of the other values of its saved cluster.yaml. They are removed as
 //! soon as the machine has any cluster.yaml.
@@ -13,7 +13,8 @@ use std::collections::BTreeMap;
 use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
 
-use crate::{NodeYaml, k3s_binary, tree};
+use crate::tree::{self, get, remove, set};
+use crate::{NodeYaml, forms, k3s_binary};
 use base::text;
 
 /// The key of the marks.
@@ -83,7 +84,7 @@ impl Source {
 /// `content` has a syntax error.
 pub fn invited(content: &[u8], former: &[u8], version: Option<&str>) -> base::Result<Vec<u8>> {
     let owners_values = settings(&chosen(former));
-    tree::edit(content, |file| {
+    forms::edit(content, |file| {
         let mut marks = get(file, KEY).and_then(Value::as_object).cloned().unwrap_or_default();
         for (key, value) in settings(file) {
             if !owners_values.contains_key(&key) && Source::of(file, &key, &value).is_none() {
@@ -112,7 +113,7 @@ pub fn with_keys_origin(content: &[u8], origin: &str) -> Option<Vec<u8>> {
     tree::edit(content, |file| set(file, &format!("{KEY}.{KEYS_ORIGIN}"), origin.into())).ok()
 }
 
-/// The sections of a node.yaml without its inherited values, and without their marks.
+/// The stored form of a node.yaml without its inherited values, and without their marks.
 pub fn chosen(content: &[u8]) -> Map<String, Value> {
     let mut file = sections(content);
     for (key, value) in settings(&file) {
@@ -153,6 +154,19 @@ pub fn set_stand_in(file: &mut Sections, key: &str, value: &Value) {
 pub(crate) fn remove_stand_ins(file: &mut Sections) {
     for (key, mark) in get(file, KEY).and_then(Value::as_object).cloned().unwrap_or_default() {
         if get(file, &key).is_some_and(|value| Source::Backup.mark(value) == mark) {
+            remove(file, &key);
+        }
+    }
+}
+
+/// Removes the inherited values below `roles.capabilities` that the owner has overridden at the top level. They would
+/// lose their marks, and count as the owner's once the override is gone. `file` is as it is written.
+pub(crate) fn remove_overridden(file: &mut Sections) {
+    for (key, mark) in get(file, KEY).and_then(Value::as_object).cloned().unwrap_or_default() {
+        let top_level = forms::top_level_key(&key);
+        let sources = [Source::Invitation, Source::Shared, Source::Backup];
+        let is_inherited = get(file, &key).is_some_and(|value| sources.iter().any(|it| it.mark(value) == mark));
+        if is_inherited && top_level != key && get(file, top_level).is_some() {
             remove(file, &key);
         }
     }
@@ -245,7 +259,7 @@ fn overlaps(settings: &BTreeMap<String, Value>, key: &str) -> bool {
 }
 
 fn sections(content: &[u8]) -> Sections {
-    tree::parse(content).ok().and_then(|file| file.as_object().cloned()).unwrap_or_default()
+    forms::stored(tree::sections(content).unwrap_or_default())
 }
 
 fn mark_of<'a>(file: &'a Sections, key: &str) -> Option<&'a Value> {
@@ -254,37 +268,4 @@ fn mark_of<'a>(file: &'a Sections, key: &str) -> Option<&'a Value> {
 
 fn set_marks(file: &mut Sections, marks: Map<String, Value>) {
     if marks.is_empty() { remove(file, KEY) } else { set(file, KEY, marks.into()) }
-}
-
-/// The value at a key with dots; `None` if it is null.
-pub fn get<'a>(map: &'a Sections, key: &str) -> Option<&'a Value> {
-    match key.split_once('.') {
-        Some((name, rest)) => get(map.get(name)?.as_object()?, rest),
-        None => map.get(key).filter(|value| !value.is_null()),
-    }
-}
-
-/// Sets the value at a key with dots.
-pub fn set(map: &mut Sections, key: &str, value: Value) {
-    let Some((name, rest)) = key.split_once('.') else {
-        map.insert(key.to_owned(), value);
-        return;
-    };
-    let mut inner = map.get(name).and_then(Value::as_object).cloned().unwrap_or_default();
-    set(&mut inner, rest, value);
-    map.insert(name.to_owned(), inner.into());
-}
-
-/// Removes a key, and the maps that this leaves empty.
-pub fn remove(map: &mut Sections, key: &str) {
-    let Some((name, rest)) = key.split_once('.') else {
-        map.remove(key);
-        return;
-    };
-    if let Some(inner) = map.get_mut(name).and_then(Value::as_object_mut) {
-        remove(inner, rest);
-        if inner.is_empty() {
-            map.remove(name);
-        }
-    }
 }

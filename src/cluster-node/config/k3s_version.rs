@@ -35,7 +35,6 @@ impl Config {
 #[cfg(test)]
 mod tests {
     use crate::NodeYaml;
-    use crate::virtual_ip::stored_form;
 
     #[test]
     fn a_minor_version_is_parsed_as_text_and_keeps_its_trailing_zero() {
@@ -44,7 +43,8 @@ mod tests {
             let file = NodeYaml::parse(written.as_bytes());
             assert_eq!(file.config.k3s_minor(), minor, "{text}");
             assert_eq!(file.mistakes.is_empty(), minor.is_some(), "{text}");
-            assert_eq!(NodeYaml::parse(&stored_form(written.as_bytes()).unwrap()).config.k3s_minor(), minor, "{text}");
+            let stored = format!("roles:\n  capabilities:\n    {written}");
+            assert_eq!(NodeYaml::parse(stored.as_bytes()).config.k3s_minor(), minor, "{text}");
         }
     }
 }

@@ -12,13 +12,13 @@ pub mod auth_key;
 pub mod backup;
 mod capabilities;
 mod commented_section;
-pub mod comments;
 pub mod common_values;
 pub mod disks;
 mod document;
 pub mod encoding;
 pub mod environment;
 pub mod firewall;
+pub mod forms;
 pub mod inherited;
 pub mod install;
 pub mod k3s_binary;
@@ -28,6 +28,7 @@ mod login;
 mod mistake;
 pub mod network;
 mod node;
+mod patch;
 pub mod placeholders;
 mod platform;
 pub mod proxy;
@@ -73,7 +74,7 @@ pub struct NodeYaml {
     pub mistakes: Vec<Mistake>,
     /// What is accepted although it has no effect, or not the intended one. It makes no part invalid.
     pub warnings: Vec<Mistake>,
-    /// Whether an unknown key or a section with a syntax error is left out, so that [`Config::text`] would lose it.
+    /// Whether an unknown key or a section with a syntax error is left out, so that no program changes the file.
     pub is_partial: bool,
     /// Whether the file has no key at all.
     pub is_empty: bool,

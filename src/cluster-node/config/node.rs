@@ -306,7 +306,7 @@ impl Config {
         self.discovery.encrypt_key.clone().or_else(|| self.cluster.auth_key.as_ref().map(AuthKey::gossip_key))
     }
 
-    /// Serializes the configuration as node.yaml, with a header comment.
+    /// Serializes the configuration in the [stored form](crate::forms), with a header comment.
     pub fn text(&self) -> base::Result<Zeroizing<String>> {
         let body = Zeroizing::new(serde_saphyr::to_string(self).map_err(base::Error::new)?);
         Ok(Zeroizing::new(format!("{HEADER}{}", body.as_str())))
@@ -427,7 +427,7 @@ impl Roles {
         self.set_capability("ephemeral", ephemeral.into());
     }
 
-    /// The address that the nodes of a LAN share. [`crate::virtual_ip`] says why it is stored in this section.
+    /// The address that the nodes of a LAN share.
     pub fn virtual_ip(&self) -> Option<Ipv4Addr> {
         virtual_ip::parse(self.capabilities.as_ref()?.get(virtual_ip::KEY)?.as_str()?).ok()
     }

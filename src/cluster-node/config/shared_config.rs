@@ -5,7 +5,8 @@ use serde_json::{Map, Value, json};
 
 use crate::document::{Document, Entry};
 use crate::ssh_keys::KEYS;
-use crate::{Invalid, Mistake, NodeYaml, inherited, placeholders, tree};
+use crate::tree::{self, get, remove, set};
+use crate::{Invalid, Mistake, NodeYaml, forms, inherited, placeholders};
 
 pub const MAX_FILE_BYTES: usize = 64 << 10;
 
@@ -76,23 +77,15 @@ impl Layer {
     /// # Errors
     /// The mistakes that only the two files together have. They have no line.
     pub fn below(&self, own: &[u8]) -> Result<Vec<u8>, Vec<Mistake>> {
-        let shared = tree::parse(self.file.as_bytes())?;
-        let merged = tree::edit(own, |sections| {
+        let shared = tree::parse(self.file.as_bytes())?.as_object().cloned().unwrap_or_default();
+        let merged = forms::edit(own, |sections| {
             inherited::remove_stand_ins(sections);
-            if let Some(shared) = shared.as_object() {
-                remove_placeholders(sections, shared);
-            }
-
-            let mut file = Value::Object(std::mem::take(sections));
+            remove_placeholders(sections, &shared);
             for key in UNCOPIED_KEYS {
-                if let Some(value) = value_at(&shared, key) {
-                    merge_shared_value(&mut file, key, value);
-                }
+                merge_shared_value(sections, key, &shared);
             }
-
-            *sections = file.as_object().cloned().unwrap_or_default();
             self.copy_into(sections, own, &shared);
-            inherited::remove(sections, inherited::KEY);
+            remove(sections, inherited::KEY);
         });
         let merged = merged.map_err(|cause| vec![Mistake::new(None, "", cause.to_string().into())])?;
 
@@ -105,8 +98,8 @@ impl Layer {
     /// The node.yaml `own`, with copies of the shared SSH keys and of the [`inherited`] values. `None` if it has those
     /// already. If the result would have a mistake, only the keys are copied.
     pub fn mirrored(&self, own: &[u8]) -> Option<Vec<u8>> {
-        let shared = tree::parse(self.file.as_bytes()).ok()?;
-        let edited = tree::edit(own, |sections| {
+        let shared = tree::sections(self.file.as_bytes()).ok()?;
+        let edited = forms::edit(&tree::edit(own, inherited::remove_overridden).ok()?, |sections| {
             inherited::remove_stand_ins(sections);
             self.copy_into(sections, own, &shared);
         });
@@ -122,12 +115,9 @@ impl Layer {
         if is_good { Some(copied) } else { self.with_only_keys(own) }
     }
 
-    /// Copies the inherited values and the SSH keys into `sections`, which are those of `own`. A section `login` that
-    /// has the right keys is not touched, and so keeps its comments.
-    fn copy_into(&self, sections: &mut Map<String, Value>, own: &[u8], shared: &Value) {
-        if let Some(shared) = shared.as_object() {
-            inherited::adopt_shared_values(sections, shared);
-        }
+    /// Copies the inherited values and the SSH keys into `sections`, which are those of `own`.
+    fn copy_into(&self, sections: &mut Map<String, Value>, own: &[u8], shared: &Map<String, Value>) {
+        inherited::adopt_shared_values(sections, shared);
         if let Some(keys) = self.other_keys(own) {
             set_keys(sections, &keys);
         }
@@ -212,35 +202,24 @@ fn find_unshared(prefix: &str, entries: &[Entry], mistakes: &mut Vec<Mistake>) {
 
 /// Removes from a node.yaml the placeholders for which `shared` has a value.
 fn remove_placeholders(sections: &mut Map<String, Value>, shared: &Map<String, Value>) {
-    for (key, _) in placeholders::ALL.into_iter().filter(|(key, _)| inherited::get(shared, key).is_some()) {
-        for form in [key.to_owned(), format!("roles.capabilities.{key}")] {
-            let value = inherited::get(sections, &form).and_then(Value::as_str);
-            if value.is_some_and(|text| placeholders::is_in(key, text)) {
-                inherited::remove(sections, &form);
-            }
+    for (key, _) in placeholders::ALL.into_iter().filter(|(key, _)| get(shared, key).is_some()) {
+        let place = forms::stored_key(key);
+        if get(sections, &place).and_then(Value::as_str).is_some_and(|text| placeholders::is_in(key, text)) {
+            remove(sections, &place);
         }
     }
 }
 
-/// The value at a key with dots; `None` if it is null.
-fn value_at<'a>(file: &'a Value, key: &str) -> Option<&'a Value> {
-    let pointer = format!("/{}", key.replace('.', "/"));
-    file.pointer(&pointer).filter(|value| !value.is_null())
-}
+/// Adds to the stored form of a node.yaml what it lacks of the shared value of `key`.
+fn merge_shared_value(own: &mut Map<String, Value>, key: &str, shared: &Map<String, Value>) {
+    let Some(shared) = get(shared, key) else { return };
+    let place = forms::stored_key(key);
 
-/// Adds to the node.yaml `own` what it lacks of the `shared` value of `key`.
-fn merge_shared_value(own: &mut Value, key: &str, shared: &Value) {
-    // A key that older images refuse is stored below `roles.capabilities`. The shared value is then merged at that
-    // place, so that the stored value still overrides it.
-    let stored_key = format!("roles.capabilities.{key}");
-    let is_stored = value_at(own, &stored_key).is_some_and(|stored| stored.is_object() == shared.is_object());
-    let path = if is_stored && value_at(own, key).is_none() { stored_key.as_str() } else { key };
-
-    let mut nested = shared.clone();
-    for name in path.rsplit('.') {
-        nested = json!({name: nested});
-    }
-    fill(own, &nested);
+    // Below `roles.capabilities`, a value of another shape is the owner's own, and no setting.
+    let is_setting = |value: &&Value| place == key || value.is_object() == shared.is_object();
+    let mut value = get(own, &place).filter(is_setting).cloned().unwrap_or_default();
+    fill(&mut value, shared);
+    set(own, &place, value);
 }
 
 /// Adds to `own` what it lacks of `shared`. A list is one value.
@@ -257,8 +236,5 @@ fn fill(own: &mut Value, shared: &Value) {
 }
 
 fn set_keys(sections: &mut Map<String, Value>, keys: &[String]) {
-    let mut login = sections.get("login").and_then(Value::as_object).cloned().unwrap_or_default();
-    login.insert(KEYS.to_owned(), json!(keys));
-    login.retain(|_, value| !value.is_null());
-    sections.insert("login".to_owned(), login.into());
+    set(sections, &format!("login.{KEYS}"), json!(keys));
 }

@@ -2,9 +2,9 @@
 
 use serde_json::{Map, Value};
 
-use crate::document::{Document, Kind, Node, chunks, has_content, lenient_tree, section_of};
+use crate::document::{Document, Kind, Node, lenient_tree};
 use crate::encoding::decode_lossy;
-use crate::{Mistake, joined};
+use crate::{Mistake, joined, patch};
 
 /// Parses a file. A number or a boolean that is not spelt as in JSON stays text, so a name such as `007` survives.
 /// Only in `firewall` and `k3s`, where the text would mean something else, every spelling of a boolean counts.
@@ -52,81 +52,70 @@ fn is_json_spelling(text: &str, value: &Value) -> bool {
     serde_json::to_string(value).is_ok_and(|json| json == text)
 }
 
-/// Returns node.yaml with the changes that `change` makes to its sections. The other sections keep their text and their
-/// comments, unless the file is in flow style or an alias is in the way.
+/// The top-level keys of a file.
+///
+/// # Errors
+/// The syntax errors.
+pub fn sections(bytes: &[u8]) -> base::Result<Map<String, Value>> {
+    Ok(parse(bytes).map_err(|mistakes| joined(&mistakes))?.as_object().cloned().unwrap_or_default())
+}
+
+/// Returns the file with the changes that `change` makes to its sections. All else keeps its bytes, unless an anchor that
+/// is in use is removed. The file is then written anew.
 ///
 /// # Errors
 /// The file has a syntax error.
 pub fn edit(bytes: &[u8], change: impl FnOnce(&mut Map<String, Value>)) -> base::Result<Vec<u8>> {
-    let before = parse(bytes).map_err(|mistakes| joined(&mistakes))?.as_object().cloned().unwrap_or_default();
-    let mut after = before.clone();
-    change(&mut after);
-    if after == before {
+    let present = sections(bytes)?;
+    let mut wanted = present.clone();
+    change(&mut wanted);
+    if wanted == present {
         return Ok(bytes.to_vec());
     }
+    let wanted = Value::Object(wanted);
 
-    // A block scalar would spread an SSH key over three lines.
-    let options = || serde_saphyr::ser_options! { prefer_block_scalars: false };
-    let write = |value: &Value| serde_saphyr::to_string_with_options(value, options()).map_err(base::Error::new);
-
-    let (old, _) = decode_lossy(bytes);
-    let mut parts: Vec<String> = chunks(&old).into_iter().map(|chunk| chunk.to_owned()).collect();
-    let removed = before.keys().filter(|name| !after.contains_key(*name));
-    let changed = after.keys().filter(|name| before.get(*name) != after.get(*name));
-    for name in changed.chain(removed) {
-        let section = match after.get(name) {
-            Some(value) => write(&Value::from_iter([(name.clone(), value.clone())]))?,
-            None => String::new(),
-        };
-        match parts.iter_mut().find(|part| part.lines().next().and_then(section_of) == Some(name)) {
-            // The comments at the end of a section are kept, because they are mostly about the next section.
-            Some(part) => *part = section + trailing_comments(part),
-            None => parts.push(format!("\n{section}")),
-        }
-    }
-
-    // If the patched text does not parse to the wanted values, the whole file is written anew.
-    let text = parts.concat();
-    let after = Value::Object(after);
-    let is_right = parse(text.as_bytes()).is_ok_and(|parsed| parsed == after);
-    let text = if is_right { text } else { write(&after)? };
-    Ok(text.into_bytes())
+    let patch = |bytes: &[u8]| patch::apply(bytes, &wanted, sections);
+    let in_utf16 = |order: fn(u16) -> [u8; 2]| {
+        let text = String::from_utf8(patch(decode_lossy(bytes).0.as_bytes())?).ok()?;
+        Some("\u{feff}".encode_utf16().chain(text.encode_utf16()).flat_map(order).collect())
+    };
+    let patched = match bytes {
+        [0xff, 0xfe, ..] => in_utf16(u16::to_le_bytes),
+        [0xfe, 0xff, ..] => in_utf16(u16::to_be_bytes),
+        _ => patch(bytes),
+    };
+    Ok(patched.or_else(|| patch::block(&wanted).map(String::into_bytes)).ok_or("a value cannot be written as YAML")?)
 }
 
-/// The comments and blank lines at the end of a text.
-fn trailing_comments(text: &str) -> &str {
-    let lines = text.split_inclusive('\n').rev().take_while(|line| !has_content(line));
-    let length: usize = lines.map(str::len).sum();
-    text.get(text.len() - length..).unwrap_or_default()
+/// The value at a key with dots; `None` if it is null.
+pub fn get<'a>(map: &'a Map<String, Value>, key: &str) -> Option<&'a Value> {
+    match key.split_once('.') {
+        Some((name, rest)) => get(map.get(name)?.as_object()?, rest),
+        None => map.get(key).filter(|value| !value.is_null()),
+    }
 }
 
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
+/// Sets the value at a key with dots.
+pub fn set(map: &mut Map<String, Value>, key: &str, value: Value) {
+    let Some((name, rest)) = key.split_once('.') else {
+        map.insert(key.to_owned(), value);
+        return;
+    };
+    let mut inner = map.get(name).and_then(Value::as_object).cloned().unwrap_or_default();
+    set(&mut inner, rest, value);
+    map.insert(name.to_owned(), inner.into());
+}
 
-    use super::{edit, parse};
-
-    fn named(text: &str, name: &str) -> String {
-        let edited = edit(text.as_bytes(), |file| drop(file.insert("discovery".into(), json!({"node_name": name}))));
-        String::from_utf8(edited.unwrap()).unwrap()
-    }
-
-    #[test]
-    fn only_the_changed_section_loses_its_comments() {
-        let text = "# top\ndiscovery:\n  lan: true # lost\n\n# ports\nfirewall: {allow: [22]} # kept";
-        assert_eq!(named(text, "a"), "# top\ndiscovery:\n  node_name: a\n\n# ports\nfirewall: {allow: [22]} # kept");
-        assert_eq!(named("roles: # kept", "a"), "roles: # kept\ndiscovery:\n  node_name: a\n");
-    }
-
-    #[test]
-    fn every_style_of_file_keeps_its_values() {
-        for text in ["{\"cluster\": {\"name\": \"007\"}}", "discovery: {node_name: &n 007}\r\ncluster: {name: *n}\r\n"]
-        {
-            for name in ["no", "1e3", "12", "null", "a: b\nlogin: x"] {
-                let expected = json!({"cluster": {"name": "007"}, "discovery": {"node_name": name}});
-                assert_eq!(parse(named(text, name).as_bytes()), Ok(expected), "{text}");
-            }
+/// Removes a key, and the maps that this leaves empty.
+pub fn remove(map: &mut Map<String, Value>, key: &str) {
+    let Some((name, rest)) = key.split_once('.') else {
+        map.remove(key);
+        return;
+    };
+    if let Some(inner) = map.get_mut(name).and_then(Value::as_object_mut).filter(|inner| !inner.is_empty()) {
+        remove(inner, rest);
+        if inner.is_empty() {
+            map.remove(name);
         }
-        assert!(edit(b"roles: {", |_| {}).is_err());
     }
 }

@@ -1,21 +1,13 @@
-//! `virtual_ip:`, and its stored form.
-//!
-//! 0.1.0b and 0.1.0c refuse an unknown top-level key, and accept any key below `roles.capabilities`. A node can be
-//! rolled back at any time, so `node-agent init` moves the setting there, and a machine does so on its partition.
+//! `virtual_ip:`, in both of its [forms](crate::forms).
 
 use std::net::{IpAddr, Ipv4Addr};
 
-use serde_json::Value;
-use zeroize::Zeroizing;
-
 use crate::network::Settings;
 use crate::reader::{Field, Fields};
-use crate::{Invalid, capabilities, comments, tree};
+use crate::{Invalid, capabilities};
 
 /// The name of the key, at the top level and below `roles.capabilities`.
 pub(crate) const KEY: &str = "virtual_ip";
-/// The top-level keys that are stored below `roles.capabilities`.
-pub const MOVED_KEYS: &[&str] = &[KEY, "alerts", "upgrade", "backup", "time_zone", "k3s_version"];
 
 pub(crate) fn parse(text: &str) -> Result<Ipv4Addr, Invalid> {
     let cause = match text.parse() {
@@ -67,61 +59,9 @@ fn is_boundary(address: Ipv4Addr, own: IpAddr, prefix: u8) -> bool {
     }
 }
 
-/// The file with each of the [`MOVED_KEYS`] moved below `roles.capabilities`; `None` if it has no such key, or a syntax
-/// error. A section keeps the stored keys that it does not have itself, and the comments stay.
-pub fn stored_form(content: &[u8]) -> Option<Zeroizing<Vec<u8>>> {
-    let moved = tree::edit(content, |sections| {
-        for key in MOVED_KEYS {
-            let Some(mut value) = sections.remove(*key).filter(|value| !value.is_null()) else { continue };
-            let map_or_empty = |value: Option<&Value>| value.and_then(Value::as_object).cloned().unwrap_or_default();
-            let mut roles = map_or_empty(sections.get("roles"));
-            let mut capabilities = map_or_empty(roles.get("capabilities"));
-            if let Value::Object(section) = value {
-                let mut merged = map_or_empty(capabilities.get(*key));
-                merged.extend(section.into_iter().filter(|(_, setting)| !setting.is_null()));
-                value = Value::Object(merged);
-            }
-            capabilities.insert((*key).to_owned(), value);
-            roles.insert("capabilities".to_owned(), capabilities.into());
-            sections.insert("roles".to_owned(), roles.into());
-        }
-    });
-
-    let moved = Zeroizing::new(moved.ok()?);
-    if moved.as_slice() == content {
-        return None;
-    }
-    Some(comments::keep(content, &moved))
-}
-
 #[cfg(test)]
 mod tests {
-    use super::stored_form;
-    use crate::{NodeYaml, joined, tree};
-
-    #[test]
-    fn the_stored_form_means_the_same_and_keeps_the_other_sections() {
-        let rest = "# my name\ndiscovery:\n  node_name: 007 # Bond\n";
-        for start in [
-            "virtual_ip: 192.168.1.50\n",
-            "virtual_ip: '192.168.1.50'\r\nroles:\r\n",
-            "roles: {k3s: true, capabilities: {ephemeral: true, virtual_ip: 192.168.1.9}}\nvirtual_ip: 192.168.1.50\n",
-            "roles: {capabilities: {virtual_ip: 192.168.1.50}}\nvirtual_ip:\n",
-        ] {
-            let written = format!("{start}{rest}");
-            let stored = stored_form(written.as_bytes()).expect("a change");
-            let before = NodeYaml::parse(written.as_bytes());
-            let after = NodeYaml::parse(&stored);
-
-            assert!(before.config == after.config, "{start}");
-            assert_eq!(after.mistakes, [], "{start}");
-            assert_eq!(after.warnings, [], "{start}");
-            assert_eq!(after.config.roles.virtual_ip(), Some([192, 168, 1, 50].into()));
-            assert!(String::from_utf8_lossy(&stored).contains(rest), "{start}");
-            assert_eq!(tree::parse(&stored).expect("YAML").get("virtual_ip"), None);
-            assert!(stored_form(&stored).is_none());
-        }
-    }
+    use crate::{NodeYaml, joined};
 
     #[test]
     fn an_unusable_address_is_a_mistake() {

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use base::Time;
 use config::NodeYaml;
+use config::forms::top_level_key;
 use config::warnings::is_placeholder;
 use findings::{Finding, Kind, Severity};
-use upkeep::settings::difference::as_written;
 
 /// How long the screen counts down.
 pub const COUNTDOWN: Duration = Duration::from_secs(30);
@@ -31,7 +31,7 @@ impl Readiness<'_> {
     /// The finding that names all that is missing; `None` if the machine can become a node. `disk` describes the target.
     pub fn finding(self, disk: &str) -> Option<Finding> {
         let placeholders = self.file.warnings.iter().filter(|warning| is_placeholder(warning));
-        let keys = Vec::from_iter(placeholders.map(|warning| as_written(&warning.key)));
+        let keys = Vec::from_iter(placeholders.map(|warning| top_level_key(&warning.key)));
 
         let mut missing = Vec::new();
         if !self.has_address {

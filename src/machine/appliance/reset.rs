@@ -38,7 +38,7 @@ pub fn leaving(current: &[u8]) -> base::Result<String> {
     let blank = "# This machine was reset. Paste the key of a cluster after \"auth_key:\" and a space.\ncluster:\n  \
                  auth_key:\ndiscovery:\n  lan: true\n";
     let with_access = tree::edit(blank.as_bytes(), |file| file.extend(kept))?;
-    text(&inherited::invited(&with_access, current, None)?)
+    Ok(text(&inherited::invited(&with_access, current, None)?))
 }
 
 #[cfg(test)]

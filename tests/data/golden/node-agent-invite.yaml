@@ -13,14 +13,14 @@ networking:
   subnet: 10.99.0.0/16
   listen_port: 51000
 roles:
+  k3s: true
+  enabled:
+  - agent
   capabilities:
     inherited:
       firewall.allow: invited e0c25534
       k3s.server.cluster-domain: invited 04a06452
       k3s.server.disable: invited 4d9ae517
-  enabled:
-  - agent
-  k3s: true
 k3s:
   server:
     cluster-domain: "no"

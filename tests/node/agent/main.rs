@@ -8,6 +8,7 @@ mod messages;
 #[cfg(all(feature = "appliance", feature = "ctl"))]
 mod metrics_docs;
 mod node_yaml_docs;
+mod node_yaml_edits;
 mod page;
 mod refusal_docs;
 mod shared_config;

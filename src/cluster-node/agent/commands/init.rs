@@ -11,7 +11,7 @@ use zeroize::Zeroizing;
 
 use crate::own_record::{store_record, write_serf_json};
 use cluster::membership::Configured;
-use config::environment::{Change, misspelt};
+use config::environment::{self, Change, misspelt};
 use config::{Config, Platform};
 use mesh::Identity;
 use node::failure::unwritable;
@@ -128,7 +128,6 @@ fn store_configuration(paths: &Paths, config: &Config, changes: &[Change], is_pa
         restrict_secret_file(&path, "the cluster's key");
     }
     if exists && changes.is_empty() {
-        move_virtual_ip(&path);
         return;
     }
 
@@ -137,7 +136,7 @@ fn store_configuration(paths: &Paths, config: &Config, changes: &[Change], is_pa
         return;
     }
 
-    match write_node_yaml(&path, config) {
+    match write_node_yaml(&path, config, changes) {
         Ok(()) if exists => {
             for Change { variable, key } in changes {
                 info!("{}: {key} is now what {variable} says", path.display());
@@ -150,36 +149,10 @@ fn store_configuration(paths: &Paths, config: &Config, changes: &[Change], is_pa
     }
 }
 
-/// Replaces node.yaml by `config`, and keeps its comments.
-fn write_node_yaml(path: &Path, config: &Config) -> base::Result<()> {
-    let text = config.text()?;
-    let old = files::read_bytes(path).ok().flatten().unwrap_or_default();
-    let content = config::comments::keep(&old, text.as_bytes());
+fn write_node_yaml(path: &Path, config: &Config, changes: &[Change]) -> base::Result<()> {
+    let old = files::read_bytes(path).map_err(base::Error::new)?;
+    let content = Zeroizing::new(environment::written(old.as_deref().map(Vec::as_slice), config, changes)?);
     files::replace_bytes(path, &content, true, Location::Configuration).map_err(base::Error::new)
-}
-
-/// Stores `virtual_ip` and the like in the form that older versions accept.
-fn move_virtual_ip(path: &Path) {
-    let Ok(Some(content)) = files::read_bytes(path) else { return };
-    let Some(moved) = config::virtual_ip::stored_form(&content) else { return };
-
-    let mut present: Vec<&str> = Vec::new();
-    if let Ok(Some(content)) = files::read_bytes(path)
-        && let Ok(tree) = config::tree::parse(&content)
-    {
-        present.extend(config::virtual_ip::MOVED_KEYS.iter().copied().filter(|key| tree.get(*key).is_some()));
-    }
-    let keys = present.join(", ");
-
-    match files::replace_bytes(path, &moved, true, Location::Configuration) {
-        Ok(()) => {
-            info!("{}: {keys} is now below roles.capabilities, where older versions accept it", path.display())
-        }
-        Err(error) => warn!(
-            "unable to write {}: {error}; move {keys} below roles.capabilities, or older versions refuse the file",
-            path.display()
-        ),
-    }
 }
 
 /// Waits until this node has an address to announce. Gives up after [`ADDRESS_TIMEOUT`].

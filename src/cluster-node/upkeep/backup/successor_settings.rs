@@ -5,8 +5,8 @@ use serde_json::{Map, Value, json};
 
 use super::node_restore::Manifest;
 use crate::rejoin;
-use config::inherited::{self, get, remove, set};
-use config::{NodeYaml, joined, tree};
+use config::tree::{self, get, remove, set};
+use config::{NodeYaml, forms, inherited};
 
 /// The keys that are not restored, because they belong to the computer and its location. The predecessor's values could
 /// leave the successor without a network.
@@ -48,11 +48,10 @@ pub struct Successor {
 /// # Errors
 /// The mistakes of the saved files.
 pub fn node_yaml(files: &Files, name: &str, is_invited: bool, is_new_cluster: bool) -> base::Result<Successor> {
-    let saved = stored_form(files.saved);
-    let present = sections(&stored_form(files.present))?;
-    let shared = files.shared.map(|shared| sections(&stored_form(shared))).transpose()?;
+    let present = forms::stored(tree::sections(files.present)?);
+    let shared = files.shared.map(tree::sections).transpose()?.map(forms::stored);
     let present_file = NodeYaml::parse(files.present);
-    let saved_file = NodeYaml::parse(&saved);
+    let saved_file = NodeYaml::parse(files.saved);
 
     // Someone with write access to the repository could have added an SSH key, and the owner may have removed one since
     // the backup. So the saved keys are left out if the running cluster's cluster.yaml will bring the right ones.
@@ -72,7 +71,7 @@ pub fn node_yaml(files: &Files, name: &str, is_invited: bool, is_new_cluster: bo
         unrestored.push("firewall");
     }
 
-    let edited = tree::edit(&saved, |file| {
+    let edited = forms::edit(files.saved, |file| {
         let saved_sections = file.clone();
         // The values of the saved cluster.yaml apply until the cluster's own file arrives.
         if let Some(shared) = &shared {
@@ -143,16 +142,6 @@ fn saved_invitation(manifest: &Manifest) -> base::Result<Vec<u8>> {
     let seeds = Vec::from_iter(manifest.seeds.iter().take(MAX_SEEDS));
     let key = manifest.auth_key.as_ref().ok_or("the backup has no key of the cluster")?;
     Ok(json!({"cluster": {"auth_key": key}, "discovery": {"bootstrap_peers": seeds}}).to_string().into_bytes())
-}
-
-/// `content` after [`config::virtual_ip::stored_form`] has moved its keys, if it has any to move.
-fn stored_form(content: &[u8]) -> Vec<u8> {
-    config::virtual_ip::stored_form(content).map_or(content.to_vec(), |it| it.to_vec())
-}
-
-fn sections(content: &[u8]) -> base::Result<Map<String, Value>> {
-    let file = tree::parse(content).map_err(|mistakes| joined(&mistakes))?;
-    Ok(file.as_object().cloned().unwrap_or_default())
 }
 
 #[cfg(test)]

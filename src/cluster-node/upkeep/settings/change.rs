@@ -10,7 +10,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::checked_trial::{CheckedTrial, Examination, Subject, Unproven};
-use super::difference::{Difference, Effect, as_written, changed_keys};
+use super::difference::{Difference, Effect, changed_keys};
 use super::origins;
 use super::shared_config::history::History;
 use super::shared_config::keys::{Origin, SharedKeys};
@@ -18,6 +18,7 @@ use super::shared_config::link::{Digest, Link};
 use crate::checks::Check;
 use crate::machine_status::ApplianceStatus;
 use base::Time;
+use config::forms::top_level_key;
 use config::shared_config::{self, Layer};
 use config::{Mistake, NodeYaml, common_values};
 use findings::{Finding, Kind, Severity};
@@ -167,7 +168,7 @@ fn is_reversible(former: &[u8], content: &[u8]) -> bool {
         return false;
     }
 
-    let changes_roles = changed_keys(former, content).iter().any(|key| as_written(key).starts_with("roles."));
+    let changes_roles = changed_keys(former, content).iter().any(|key| top_level_key(key).starts_with("roles."));
     !changes_roles
 }
 

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use config::forms::top_level_key;
 use config::url::redacted;
-use config::virtual_ip::MOVED_KEYS;
 use config::{NodeYaml, Part, inherited, k3s_binary};
 
 /// The keys whose values are never shown. The options of k3s include passwords and tokens.
@@ -95,7 +95,7 @@ impl Difference {
         for key in keys.into_iter().filter(|key| before.get(*key) != after.get(*key)) {
             for (sign, value) in [('-', before.get(key)), ('+', after.get(key))] {
                 if let Some(value) = value {
-                    difference.lines.push(format!("{sign} {}: {}", as_written(key), shown(key, value)));
+                    difference.lines.push(format!("{sign} {}: {}", top_level_key(key), shown(key, value)));
                 }
             }
             let (effects, can_cut_off) = consequences(key);
@@ -176,14 +176,6 @@ pub(super) fn tried_keys(old: &[u8], new: &[u8]) -> Vec<String> {
 fn needs_trial(key: &str) -> bool {
     let (effects, _) = consequences(key);
     !effects.is_empty() || ["firewall", "login", "network", k3s_binary::KEY].iter().any(|it| key.starts_with(it))
-}
-
-/// The key as the owner writes it. The owner writes some sections at the top level, which the node stores below
-/// `roles.capabilities`.
-pub fn as_written(key: &str) -> &str {
-    let Some(inner) = key.strip_prefix("roles.capabilities.") else { return key };
-    let is_moved = inner.split('.').next().is_some_and(|name| MOVED_KEYS.contains(&name));
-    if is_moved { inner } else { key }
 }
 
 /// The effects of a change of a key of the node, and whether it can cut the owner off.

@@ -3,10 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::json;
-
 use base::text::printable;
-use config::{NodeYaml, tree};
+use config::{NodeYaml, shared_config};
 use findings::{Finding, Kind, Severity, key_of};
 
 /// A change that the next boot would forget.
@@ -128,13 +126,7 @@ pub fn with_appended_keys(content: &[u8], authorized_keys: &str) -> Option<Vec<u
         return None;
     }
 
-    let edited = tree::edit(content, |file| {
-        if let Some(login) = file.get_mut("login").and_then(|login| login.as_object_mut()) {
-            login.insert("ssh_authorized_keys".to_owned(), json!(keys));
-            login.retain(|_, value| !value.is_null());
-        }
-    })
-    .ok()?;
+    let edited = shared_config::with_keys(content, &keys)?;
 
     let file = NodeYaml::parse(&edited);
     if file.is_bootable() && file.login.keys == keys { Some(edited) } else { None }

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use super::difference::{as_written, flatten, shown, values};
+use super::difference::{flatten, shown, values};
 use base::text::printable;
+use config::forms::{self, top_level_key};
 use config::shared_config::{self, Layer};
 use config::{Mistake, NodeYaml, inherited, tree};
 use findings::{Finding, Kind, Severity, key_of};
@@ -32,7 +33,7 @@ pub fn rows(own: &[u8], layer: Option<&Layer>, variable: impl Fn(&str) -> Option
         } else {
             "environment"
         };
-        rows.push([printable(as_written(&key)), source.to_owned(), printable(&shown(&key, &value))]);
+        rows.push([printable(top_level_key(&key)), source.to_owned(), printable(&shown(&key, &value))]);
     }
 
     let has_shared_keys = layer.is_some_and(|it| it.replaces_keys) || NodeYaml::parse(own).login.keys.is_empty();
@@ -104,7 +105,7 @@ fn chosen_values(own: &[u8]) -> BTreeMap<String, Value> {
 
 /// The values that a file has, by their [`plain`] keys.
 fn written_values(content: &[u8]) -> BTreeMap<String, Value> {
-    by_plain_keys(tree::parse(content).unwrap_or_default())
+    by_plain_keys(forms::stored(tree::sections(content).unwrap_or_default()).into())
 }
 
 fn by_plain_keys(file: Value) -> BTreeMap<String, Value> {

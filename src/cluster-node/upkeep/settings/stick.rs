@@ -58,11 +58,10 @@ pub fn accepts_correction(machine: &Machine, content: &[u8]) -> base::Result<()>
     }
 }
 
-/// The file with `install: if-empty` in place of `erase`; `None` if it does not erase. All other bytes stay, unless the
-/// word is written as a YAML alias or with an escape. The file is then written anew.
+/// The file with `install: if-empty` in place of `erase`; `None` if it does not erase. All other bytes stay.
 ///
 /// # Errors
-/// Such a file also has a syntax error.
+/// The file has a syntax error, and the word is written as a YAML alias or with an escape.
 pub fn without_erase(content: &[u8]) -> base::Result<Option<Vec<u8>>> {
     let permission = |content: &[u8]| NodeYaml::parse(content).config.install;
     if permission(content) != Some(Permission::Erase) {
@@ -79,12 +78,7 @@ pub fn without_erase(content: &[u8]) -> base::Result<Option<Vec<u8>>> {
         |edited: &Vec<u8>| permission(edited) == Some(Permission::IfEmpty) && settings(edited) == settings(content);
     match (0..content.len()).filter_map(|offset| replaced_at(content, offset, &old, &new)).find(is_right) {
         Some(edited) => Ok(Some(edited)),
-        None => {
-            let edited = tree::edit(content, |file| {
-                file.insert(KEY.to_owned(), Permission::IfEmpty.word().into());
-            })?;
-            Ok(Some(edited))
-        }
+        None => tree::edit(content, |file| tree::set(file, KEY, Permission::IfEmpty.word().into())).map(Some),
     }
 }
 

@@ -7,7 +7,7 @@ use serde_json::{Map, Value};
 
 use super::Seed;
 use super::network_keys::{Digests, Keys};
-use super::setting::{Setting, digest, digest_of, get_key, set_key};
+use super::setting::{Setting, digest, digest_of};
 use config::{NodeYaml, tree};
 
 /// The record of the volume that was last applied. It has digests in place of secrets.
@@ -109,7 +109,7 @@ pub fn merge(current: &[u8], before: &Applied, seed: &mut Seed) -> base::Result<
     };
 
     let volume_file = seed.file.as_deref().unwrap_or_default();
-    let volume_tree = tree::parse(volume_file).unwrap_or_default();
+    let volume_tree = tree::sections(volume_file).unwrap_or_default();
     let volume_keys = NodeYaml::parse(volume_file).login.keys;
     let old_keys = NodeYaml::parse(base).login.keys;
     let mut keys = old_keys.clone();
@@ -120,15 +120,17 @@ pub fn merge(current: &[u8], before: &Applied, seed: &mut Seed) -> base::Result<
 
     let mut dropped = Vec::new();
     let merged = tree::edit(base, |file| {
-        for (setting, section, key) in Setting::SINGLE {
+        for (setting, key) in Setting::SINGLE {
             let old = before.settings.get(&setting);
             let new = seed.settings.get(&setting);
-            let present = get_key(file.get(section), key).map(digest_of);
+            let present = tree::get(file, key).map(digest_of);
             let is_untouched = old.is_some() && present.as_ref() == old;
             let has_changed = after.settings.get(&setting) != old;
             if has_changed && (new.is_some() || is_untouched) {
-                let in_volume_file = get_key(volume_tree.get(section), key);
-                set_key(file, section, key, new.or(in_volume_file).cloned());
+                match new.or(tree::get(&volume_tree, key)) {
+                    Some(value) => tree::set(file, key, value.clone()),
+                    None => tree::remove(file, key),
+                }
             }
         }
 
@@ -141,7 +143,7 @@ pub fn merge(current: &[u8], before: &Applied, seed: &mut Seed) -> base::Result<
             dropped = merge_network(file, before, seed);
         }
         if keys != old_keys {
-            set_key(file, "login", "ssh_authorized_keys", Some(keys.into()));
+            tree::set(file, "login.ssh_authorized_keys", keys.into());
         }
     });
 

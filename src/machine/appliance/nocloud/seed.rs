@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Value, json};
 
 use super::network_keys::{Keys, Offer};
-use super::setting::{Setting, get_key};
+use super::setting::Setting;
 use super::{field, is_on, items, network, other_keys, text};
 use base::suggest::nearest;
 use config::{Invalid, NodeYaml, joined, tree, value};
@@ -140,7 +140,7 @@ impl Seed {
             Data::Node(file, tree) => {
                 seed.set_file(file, &tree);
                 seed.network.file_wins = true;
-                if get_key(tree.get("discovery"), "node_name").is_some() {
+                if tree.pointer("/discovery/node_name").is_some_and(|name| !name.is_null()) {
                     seed.settings.remove(&Setting::Name);
                 }
             }

@@ -1,7 +1,7 @@
 //! The keys of node.yaml that a volume sets one by one.
 
 use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value};
+use serde_json::Value;
 use sha2::{Digest, Sha256};
 
 use base::text::to_hex;
@@ -19,9 +19,9 @@ pub(super) enum Setting {
 }
 
 impl Setting {
-    /// The settings that are one value, each with its section and its key.
-    pub(super) const SINGLE: [(Setting, &str, &str); 2] =
-        [(Setting::Name, "discovery", "node_name"), (Setting::Password, "login", "password_hash")];
+    /// The settings that are one value, each with its key.
+    pub(super) const SINGLE: [(Setting, &str); 2] =
+        [(Setting::Name, "discovery.node_name"), (Setting::Password, "login.password_hash")];
 }
 
 pub(super) fn digest(bytes: &[u8]) -> String {
@@ -30,18 +30,4 @@ pub(super) fn digest(bytes: &[u8]) -> String {
 
 pub(super) fn digest_of(value: &Value) -> String {
     digest(value.to_string().as_bytes())
-}
-
-/// The value of a key of a section, if it has one.
-pub(super) fn get_key<'a>(section: Option<&'a Value>, key: &str) -> Option<&'a Value> {
-    section?.get(key).filter(|value| !value.is_null())
-}
-
-pub(crate) fn set_key(file: &mut Map<String, Value>, section: &str, key: &str, value: Option<Value>) {
-    let mut keys = file.get(section).and_then(Value::as_object).cloned().unwrap_or_default();
-    match value {
-        Some(value) => keys.insert(key.to_owned(), value),
-        None => keys.remove(key),
-    };
-    file.insert(section.to_owned(), keys.into());
 }

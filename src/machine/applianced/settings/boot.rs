@@ -127,14 +127,6 @@ fn read_partition(paths: &Paths, lock: &Lock, device: &Path, others: &[PathBuf])
     let Choice { content, problem } =
         source::choose(on_partition, last_good.as_deref().map(Vec::as_slice), has_key_variable);
 
-    let may_rewrite = problem.is_none() && warning.is_none() && !rollback::may_roll_back(paths);
-    let try_store = |moved: &[u8]| Partition::open_writable(lock, device).and_then(|it| it.store(moved)).is_ok();
-    // Some top-level keys are moved below `roles.capabilities`. The new form is used only if it could be stored.
-    let moved = match config::virtual_ip::stored_form(content) {
-        Some(moved) if may_rewrite && try_store(&moved) => Some(moved),
-        _ => None,
-    };
-    let content = moved.as_deref().map_or(content, Vec::as_slice);
     // During a trial boot, an existing last good file stays. The owner may have edited node.yaml for this image, and
     // the previous image needs a file that it accepts.
     if problem.is_none() && (last_good.is_none() || !rollback::may_roll_back(paths)) {

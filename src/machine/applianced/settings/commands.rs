@@ -115,13 +115,6 @@ pub fn apply_stdin(paths: &Paths, name: &str, timeout: Duration, is_forced: bool
 
 /// Checks a file, shows how it differs, and asks the unit `node-yaml` to apply it.
 fn apply(paths: &Paths, name: &str, content: &[u8], timeout: Duration, is_forced: bool) -> Result<(), Failure> {
-    let moved = config::virtual_ip::stored_form(content);
-    let content = match &moved {
-        // A file with mistakes stays as it is, so that their line numbers match the owner's text.
-        Some(moved) if NodeYaml::parse(content).mistakes.is_empty() => moved.as_slice(),
-        _ => content,
-    };
-
     // A terminal may block, so nothing is printed under the lock: the rollback of a trial needs it.
     let (_, state) = lock_state(paths)?;
     let procedure = propose(paths, &state, name, content)?;

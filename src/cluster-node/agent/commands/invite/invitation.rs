@@ -29,6 +29,8 @@ pub(super) struct Invitation {
     #[serde(skip_serializing_if = "Option::is_none")]
     roles: Option<Roles>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    virtual_ip: Option<Ipv4Addr>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     k3s: Option<K3s>,
     #[serde(skip_serializing_if = "Option::is_none")]
     firewall: Option<Value>,
@@ -72,8 +74,6 @@ struct Capabilities {
     k3s_binary: Option<Value>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     ephemeral: bool,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    virtual_ip: Option<Ipv4Addr>,
 }
 
 #[derive(Serialize)]
@@ -89,12 +89,7 @@ impl Invitation {
         let has_ipv6 = config.discovery.bind_addr.is_ipv6();
         let server = cluster_settings::settings(&config.k3s.server);
         let binary = config.roles.capabilities.as_ref().and_then(|all| all.get("k3s_binary"));
-        let virtual_ip = config.roles.virtual_ip();
-        let capabilities = if binary.is_some() || virtual_ip.is_some() {
-            Some(Capabilities { k3s_binary: binary.cloned(), ephemeral: false, virtual_ip })
-        } else {
-            None
-        };
+        let capabilities = binary.map(|binary| Capabilities { k3s_binary: Some(binary.clone()), ephemeral: false });
 
         Invitation {
             cluster: Cluster { auth_key: key.text() },
@@ -109,6 +104,7 @@ impl Invitation {
                 listen_port: config.networking.listen_port,
             },
             roles: has_k3s.then_some(Roles { k3s: true, enabled: Some([Role::Agent]), capabilities }),
+            virtual_ip: config.roles.virtual_ip().filter(|_| has_k3s),
             k3s: (!server.is_empty()).then_some(K3s { server }),
             firewall: config.firewall.clone(),
         }
@@ -123,10 +119,6 @@ impl Invitation {
         self.roles.as_ref()?.capabilities.as_ref()
     }
 
-    fn virtual_ip(&self) -> Option<Ipv4Addr> {
-        self.capabilities()?.virtual_ip
-    }
-
     /// The text of node.yaml, whose values cluster.yaml may override. `version` is the version of this machine's
     /// cluster.yaml.
     pub(super) fn yaml(&self, version: Option<&str>) -> base::Result<Zeroizing<String>> {
@@ -137,14 +129,14 @@ impl Invitation {
         let overridable = Zeroizing::new(inherited::invited(plain.as_bytes(), b"", version)?);
         let body = String::from_utf8_lossy(&overridable);
 
-        let virtual_ip_note = if self.virtual_ip().is_some() { VIRTUAL_IP_NOTE } else { "" };
+        let virtual_ip_note = if self.virtual_ip.is_some() { VIRTUAL_IP_NOTE } else { "" };
         Ok(Zeroizing::new([HEADER, virtual_ip_note, &body].concat()))
     }
 
     /// The variables, as lines of `NAME=VALUE`. The text has no quote, blank or comment: `docker run --env-file` would
     /// keep quotes, and `env $(...)` would execute a comment.
     pub(super) fn variables(&self) -> Zeroizing<String> {
-        let Invitation { cluster, discovery, networking, roles, k3s: _, firewall: _ } = self;
+        let Invitation { cluster, discovery, networking, roles, virtual_ip, k3s: _, firewall: _ } = self;
         let mut targets = discovery.bootstrap_peers.clone();
         if discovery.lan {
             targets.push("lan".to_owned());
@@ -163,7 +155,7 @@ impl Invitation {
         if self.capabilities().is_some_and(|all| all.ephemeral) {
             rest += "NODE_EPHEMERAL=true\n";
         }
-        if let Some(address) = self.virtual_ip() {
+        if let Some(address) = virtual_ip {
             rest += &format!("NODE_VIRTUAL_IP={address}\n");
         }
 

@@ -6,10 +6,11 @@ use super::history::{Cluster, History, Refusal};
 use super::link::{Key, Link, MAX_ENDED, MAX_SIGNERS, Statement, digest_of, key_tag, only_ed25519, signers_of};
 use super::view::{View, listed};
 use crate::settings::change::{Procedure, Proof, SharedTrial, State};
-use crate::settings::difference::{Difference, as_written, changed_keys, tried_keys, values};
+use crate::settings::difference::{Difference, changed_keys, tried_keys, values};
 use crate::upgrade::ssh_format;
 use crate::upgrade::ssh_signature::SshSignature;
 use base::Time;
+use config::forms::top_level_key;
 use config::shared_config::{self, Layer};
 use config::{NodeYaml, common_values, inherited, joined};
 
@@ -47,7 +48,7 @@ pub fn current_file(history: &History, state: &State) -> Vec<u8> {
 fn overridden_keys(old: &[u8], new: &[u8], merged: &[u8]) -> Vec<String> {
     let [shared, merged] = [new, merged].map(|content| values(&NodeYaml::parse(content)));
     let is_overridden = |key: &&String| shared.get(*key).is_some_and(|value| merged.get(*key) != Some(value));
-    changed_keys(old, new).iter().filter(is_overridden).map(|key| as_written(key).to_owned()).collect()
+    changed_keys(old, new).iter().filter(is_overridden).map(|key| top_level_key(key).to_owned()).collect()
 }
 
 /// The text that tells the owner what happens next with the version that this machine has just published.

@@ -4,9 +4,10 @@
 use serde::{Deserialize, Serialize};
 
 use super::link::{Digest, Link, digest_of};
-use crate::settings::difference::{as_written, tried_keys, values};
+use crate::settings::difference::{tried_keys, values};
 use base::text::printable;
 use config::NodeYaml;
+use config::forms::top_level_key;
 
 /// The limits for what a peer sends, and for what a message shows.
 const MAX_KEYS: usize = 64;
@@ -74,7 +75,7 @@ impl Stop {
 
     /// What has failed, where, and why.
     pub fn text(&self) -> String {
-        let keys = shortened(&Vec::from_iter(self.keys.iter().map(|key| as_written(key))).join(", "));
+        let keys = shortened(&Vec::from_iter(self.keys.iter().map(|key| top_level_key(key))).join(", "));
         let keys = if keys.is_empty() { keys } else { format!(" ({keys})") };
         let serial = self.serial;
         let node = shortened(&self.node);
@@ -85,7 +86,7 @@ impl Stop {
     /// What the owner must know before signing `file` in place of `stopped`; `None` if it has none of the failed values.
     pub fn warning(&self, stopped: &str, file: &str) -> Option<String> {
         let changed = tried_keys(stopped.as_bytes(), file.as_bytes());
-        let kept = Vec::from_iter(self.keys.iter().filter(|key| !changed.contains(key)).map(|key| as_written(key)));
+        let kept = Vec::from_iter(self.keys.iter().filter(|key| !changed.contains(key)).map(|key| top_level_key(key)));
 
         let consequence = if file == stopped {
             "this file is unchanged, so one machine tries it again".to_owned()
