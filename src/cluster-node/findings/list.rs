@@ -5,9 +5,8 @@ use std::ops::Deref;
 
 use serde::{Deserialize, Serialize};
 
-use crate::finding::{Finding, Severity, short_key};
+use crate::finding::{Finding, short_key};
 use crate::kind::Kind;
-use crate::message_key;
 
 /// The findings of one node: first the errors, then the others. Each has a unique pair of kind and key.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
@@ -107,7 +106,7 @@ impl Deref for Findings {
     }
 }
 
-/// The released keys `trouble` and `warnings` repeat the messages. The report of an older agent has only those.
+/// The released keys `trouble` and `warnings` repeat the messages.
 #[derive(Default, Deserialize, Serialize)]
 #[serde(default)]
 struct Json {
@@ -127,14 +126,8 @@ impl From<Findings> for Json {
 }
 
 impl From<Json> for Findings {
-    fn from(Json { trouble, warnings, findings }: Json) -> Findings {
-        if !findings.is_empty() {
-            return Findings(findings);
-        }
-
-        let errors = trouble.iter().map(|message| message_key::finding(Severity::Error, Kind::Mesh, message));
-        let warnings = warnings.iter().map(|message| message_key::finding(Severity::Warning, Kind::Mesh, message));
-        errors.chain(warnings).collect()
+    fn from(json: Json) -> Findings {
+        Findings(json.findings)
     }
 }
 
@@ -157,10 +150,11 @@ mod tests {
     }
 
     #[test]
-    fn the_released_keys_are_written_and_read() {
-        let all: Findings = serde_json::from_str(r#"{"trouble": ["a; b"], "warnings": ["c"]}"#).unwrap();
-        assert_eq!(all.problem().unwrap(), "unable to reach the mesh: a; b");
-
+    fn the_released_keys_are_written() {
+        let all = Findings::from_iter([
+            Finding::error(Kind::Mesh, "a", "a", "b"),
+            Finding::warning(Kind::Mesh, "c", "c", ""),
+        ]);
         let json = serde_json::to_string(&all).unwrap();
         assert!(json.starts_with(r#"{"trouble":["a; b"],"warnings":["c"],"findings":[{"#), "{json}");
     }

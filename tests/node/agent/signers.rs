@@ -6,7 +6,7 @@ use std::process::Command;
 use clusteros_init::upkeep::settings::change::State;
 use clusteros_init::upkeep::settings::shared_config::authoring::Draft;
 use clusteros_init::upkeep::settings::shared_config::history::{Chain, Cluster, History};
-use clusteros_init::upkeep::settings::shared_config::link::{NAMESPACE, only_ed25519};
+use clusteros_init::upkeep::settings::shared_config::link::{Link, NAMESPACE, only_ed25519};
 use clusteros_init::upkeep::settings::shared_config::view::View;
 use clusteros_init::upkeep::upgrade::TrustedKeys;
 use clusteros_init::upkeep::upgrade::ssh_signature::{SshSignature, verify};
@@ -103,7 +103,7 @@ impl Keys {
         }
 
         let signature = SshSignature::parse(&self.sign(signer, NAMESPACE, &statement.text()), NAMESPACE);
-        let chain = history.extended(&draft.signed(signature.expect("a signature")), &file);
+        let chain = history.extended(&Link::new(statement, signature.expect("a signature")), &file);
         serde_json::from_str(&serde_json::to_string(&chain).expect("JSON")).expect("a chain")
     }
 

@@ -18,7 +18,7 @@ use upkeep::settings::change::{Procedure, State};
 use upkeep::settings::origins;
 use upkeep::settings::shared_config::authoring::{self, Draft};
 use upkeep::settings::shared_config::history::History;
-use upkeep::settings::shared_config::link::NAMESPACE;
+use upkeep::settings::shared_config::link::{Link, NAMESPACE};
 use upkeep::settings::way_in::Lockout;
 use upkeep::upgrade::ssh_signature::{self, SshSignature};
 
@@ -206,7 +206,7 @@ fn apply(paths: &Paths, name: &str, content: &[u8], timeout: Duration, is_forced
         ))?;
     }
 
-    let link = draft.signed(signature);
+    let link = Link::new(draft.statement.clone(), signature);
     let version = link.name();
     let cluster = shared_config::cluster(paths)?;
     let working = health::traffic::working(paths, &state, &draft.own);

@@ -8,7 +8,6 @@ use super::view::{View, listed};
 use crate::settings::change::{Procedure, Proof, SharedTrial, State};
 use crate::settings::difference::{Difference, changed_keys, tried_keys, values};
 use crate::upgrade::ssh_format;
-use crate::upgrade::ssh_signature::SshSignature;
 use base::Time;
 use config::forms::top_level_key;
 use config::shared_config::{self, Layer};
@@ -204,21 +203,6 @@ impl Draft {
         Some(format!("version {serial} has no result from {machines} yet; if it fails, {consequence}"))
     }
 
-    /// The statement that a machine with an older image makes of the same file. It lists only the Ed25519 keys.
-    fn older_statement(&self) -> Statement {
-        Statement { signers: only_ed25519(&self.statement.signers), ..self.statement.clone() }
-    }
-
-    /// The version with this signature, which may be of the statement of an older machine.
-    pub fn signed(&self, signature: SshSignature) -> Link {
-        let older = Link::new(self.older_statement(), signature.clone());
-        if older.is_well_formed() && older.is_authentic() {
-            older
-        } else {
-            Link::new(self.statement.clone(), signature)
-        }
-    }
-
     /// Publishes the signed version, or begins its trial, which ends at `deadline`. Afterwards the caller stores
     /// `history`, and then `state`.
     ///
@@ -232,8 +216,7 @@ impl Draft {
         cluster: &Cluster,
         deadline: Time,
     ) -> base::Result<()> {
-        let is_for_draft = link.statement == self.statement || link.statement == self.older_statement();
-        if !is_for_draft || !link.is_authentic() {
+        if link.statement != self.statement || !link.is_authentic() {
             base::bail!("its signature is for another file, or an earlier state of the cluster; sign it again");
         }
         if !self.signers.contains(&link.signer) {

@@ -13,8 +13,7 @@ use k3s_policy::Role;
 
 /// How long this machine waits for a busy peer. After that, only the peer's lease keeps it from taking its turn.
 const TURN_TIMEOUT: Duration = Duration::from_secs(1200);
-/// How long this machine waits for a peer that has wanted a turn and then fallen silent. A machine of 0.2.0 takes no
-/// lease, so nothing else excludes it.
+/// How long this machine waits for the verdict of a living peer that has fallen silent in its turn.
 const SILENT_TURN_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// What the machine and its peers are like now.
@@ -55,7 +54,7 @@ pub struct Report {
     pub head: Option<Link>,
     /// Its part in the taking of turns.
     pub phase: Phase,
-    /// Its place in the order of the turns. A machine of 0.2.0 has none.
+    /// Its place in the order of the turns. A node that is no machine has none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rank: Option<Rank>,
     /// The failure that stops its newest version.
@@ -91,7 +90,7 @@ impl Rank {
     }
 }
 
-/// How far a machine is with its turn. Machines of 0.2.0 exclude each other by this alone.
+/// How far a machine is with its turn.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub enum Phase {
     /// It wants no turn.
@@ -99,8 +98,6 @@ pub enum Phase {
     Idle,
     /// It waits for a turn.
     Waiting,
-    /// It is of 0.2.0, and takes the turn if its next poll finds no other claim.
-    Claiming,
     /// It tries a change, or its k3s restarts.
     Busy,
 }
@@ -148,7 +145,7 @@ impl Contact {
         // has failed.
         let owes_verdict = report.phase == Phase::Busy && self.unanswered_since.is_some();
         match self.silent_since {
-            Some(silent) => (report.rank.is_none() || owes_verdict) && now < silent + SILENT_TURN_TIMEOUT,
+            Some(silent) => owes_verdict && now < silent + SILENT_TURN_TIMEOUT,
             None => report.phase != Phase::Waiting && now < since + TURN_TIMEOUT,
         }
     }
