@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde_json::{Map, Value};
 
 use crate::reader::{Field, Fields, Reader};
-use crate::url::Url;
+use crate::url::{Url, is_http};
 use crate::{Config, Invalid, capabilities, placeholders};
 use base::duration;
 
@@ -93,7 +93,7 @@ fn check_after(text: &str) -> Result<(), Invalid> {
 }
 
 fn check_url(text: &str) -> Result<(), Invalid> {
-    if !["http://", "https://"].iter().any(|scheme| text.to_ascii_lowercase().starts_with(scheme)) {
+    if !is_http(text) {
         return Err(Invalid::new("not an http or https URL", "write one such as https://HOST/TOPIC"));
     }
     if text.len() > MAX_URL_BYTES || !text.bytes().all(|byte| byte.is_ascii_graphic()) {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde_json::{Map, Value};
 
 use crate::reader::{Field, Fields, Reader};
-use crate::url::Url;
+use crate::url::{Url, is_http};
 use crate::{Config, Invalid, capabilities};
 use units::jobs::Schedule;
 
@@ -85,10 +85,10 @@ pub(crate) fn read(reader: &mut Reader, sections: &Fields, config: &mut Config) 
 fn check(key: &str, text: &str) -> Result<(), Invalid> {
     match key {
         _ if text.is_empty() => Ok(()),
-        "channel" => Url::parse(text).map(drop).map_err(|_| {
-            let remedy = "write one such as https://USER:PASSWORD@HOST/DIRECTORY, with %2F for a / in the password";
-            Invalid::new("not an http or https URL", remedy)
-        }),
+        "channel" if !is_http(text) => {
+            Err(Invalid::new("not an http or https URL", "write one such as https://USER:PASSWORD@HOST/DIRECTORY"))
+        }
+        "channel" => Url::parse(text).map(drop).map_err(Invalid::from),
         "window" => Schedule::parse(text).map(drop).map_err(|(cause, _)| {
             Invalid::new(cause, "write \"MINUTE HOUR DAY MONTH WEEKDAY\", such as \"0 3 * * 0\"")
         }),

@@ -9,6 +9,12 @@ pub fn is_url(source: &str) -> bool {
     source.split_once("://").is_some_and(|(scheme, _)| is_scheme(scheme))
 }
 
+pub(crate) fn is_http(source: &str) -> bool {
+    source
+        .split_once("://")
+        .is_some_and(|(scheme, _)| ["http", "https"].contains(&scheme.to_ascii_lowercase().as_str()))
+}
+
 /// `source` as it may be shown: without its password and its query. A user without a password is a token, too.
 pub fn redacted(source: &str) -> String {
     // A text without `://` is redacted, too: a mistyped URL is taken for a path, and the error message shows that path.
@@ -50,11 +56,11 @@ pub struct Url {
 impl Url {
     /// Splits a URL. The error has cause and remedy, and no part of the URL.
     pub fn parse(source: &str) -> Result<Url, &'static str> {
-        let (scheme, rest) = source.split_once("://").unwrap_or_default();
-        let is_https = scheme.eq_ignore_ascii_case("https");
-        if !is_https && !scheme.eq_ignore_ascii_case("http") {
+        if !is_http(source) {
             return Err("its scheme is neither http nor https; name a file, or such a URL");
         }
+        let (scheme, rest) = source.split_once("://").unwrap_or_default();
+        let is_https = scheme.eq_ignore_ascii_case("https");
 
         // `http` does not get the password: it refuses characters such as `^`, `[` and `ä`, which curl accepts.
         let rest = rest.split('#').next().unwrap_or_default();
@@ -63,9 +69,10 @@ impl Url {
 
         // `Authority` ignores a port that is no number. Such a port may be the start of a password.
         let server = server.unwrap_or(authority).parse::<Authority>().ok();
-        let server = server
-            .filter(|server| server.port().is_some() || server.host() == server.as_str())
-            .ok_or("its host or port is not valid; in a password, write / as %2F, ? as %3F, and # as %23")?;
+        let server = server.filter(|server| server.port().is_some() || server.host() == server.as_str()).ok_or(
+            "its host or port is not valid; write an international name in its xn-- form, and in a password write / \
+                 as %2F, ? as %3F, and # as %23",
+        )?;
         Ok(Url { is_https, server, path: path.to_owned(), user_info: user_info.map(str::to_owned) })
     }
 

@@ -25,7 +25,7 @@ pub(super) fn finding<'a>(peers: impl Iterator<Item = (&'a str, &'a Tags)>) -> O
 
     names.sort_unstable();
     let text = format!("a version before 0.4.1 runs on {}", names.join(", "));
-    let remedy = "upgrade there before you change the key or cluster.yaml, or expel a node";
+    let remedy = "upgrade there: until then, a new key or cluster.yaml may not reach it";
     Some(Finding::warning(Kind::Membership, "old-versions", text, remedy).cluster_wide())
 }
 
