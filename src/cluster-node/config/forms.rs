@@ -13,6 +13,9 @@ use crate::tree::{self, get, remove, set};
 /// The keys that have both forms.
 pub const KEYS: [&str; 6] = ["virtual_ip", "alerts", "upgrade", "backup", "time_zone", "k3s_version"];
 
+/// The key of the marks of [`crate::inherited`] values.
+pub const MARKS: &str = "roles.capabilities.inherited";
+
 type Sections = Map<String, Value>;
 
 /// The place of a key with dots in the stored form.
@@ -44,7 +47,8 @@ pub fn stored(mut file: Sections) -> Sections {
 }
 
 /// Like [`tree::edit`], but `change` gets the stored form. A changed value is written where the file has it, a new key
-/// of a section joins that section, and a new setting goes to the top level.
+/// of a section joins that section, and a new setting goes to the top level. A value that gets a mark is not the
+/// owner's, and goes below `roles.capabilities`: 0.4.1 takes any value at the top level for an override.
 ///
 /// # Errors
 /// The file has a syntax error.
@@ -73,6 +77,18 @@ pub fn edit(bytes: &[u8], change: impl FnOnce(&mut Sections)) -> base::Result<Ve
                 set(file, &place, value.clone());
             }
             write(file, key, get(&before, &place), get(&after, &place));
+        }
+
+        for (place, mark) in get(&after, MARKS).and_then(Value::as_object).into_iter().flatten() {
+            let key = top_level_key(place);
+            let is_new = get(&before, MARKS).and_then(|marks| marks.get(place)) != Some(mark);
+            if is_new
+                && key != place
+                && let Some(value) = get(file, key).cloned()
+            {
+                remove(file, key);
+                set(file, place, value);
+            }
         }
     })
 }

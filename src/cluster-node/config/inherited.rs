@@ -2,8 +2,9 @@
 //!
 //! Such a value comes from the image, from an invitation, or from cluster.yaml itself. It is written at its usual key,
 //! so it also applies before the machine has cluster.yaml, and in an older image. For each such value,
-//! `roles.capabilities.inherited` has a *mark*: the value's source and its digest. The marks and the
-//! functions on sections are of the [stored form](crate::forms). A value that the owner edits no longer matches its mark, and so overrides cluster.yaml.
+//! `roles.capabilities.inherited` has a *mark*: the value's source and its digest. The marks and the functions on
+//! sections are of the [stored form](crate::forms). A value that the owner edits no longer matches its mark, and so
+//! overrides cluster.yaml.
 //!
 //! A restored machine also has *stand-ins*: copies of the other values of its saved cluster.yaml. They are removed as
 //! soon as the machine has any cluster.yaml.
@@ -17,8 +18,7 @@ use crate::tree::{self, get, remove, set};
 use crate::{NodeYaml, forms, k3s_binary};
 use base::text;
 
-/// The key of the marks.
-pub const KEY: &str = "roles.capabilities.inherited";
+pub const KEY: &str = forms::MARKS;
 /// The entry below [`KEY`] that names the version of cluster.yaml which the inviting machine had.
 pub const VERSION: &str = "version";
 /// The entry below [`KEY`] that names the version of cluster.yaml whose SSH keys the file has.

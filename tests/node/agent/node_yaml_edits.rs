@@ -161,7 +161,7 @@ fn the_owners_value_overrides_cluster_yaml_in_both_forms() {
 }
 
 #[test]
-fn an_inherited_value_goes_to_the_top_level_and_follows_cluster_yaml() {
+fn an_inherited_value_goes_below_roles_and_follows_cluster_yaml() {
     let text = file("");
 
     let first = Layer::new("virtual_ip: 192.0.2.70").mirrored(text.as_bytes()).expect("a copy");

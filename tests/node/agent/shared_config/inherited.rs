@@ -39,7 +39,7 @@ fn stored(own: &[u8], shared: &str) -> Vec<u8> {
     let parsed = NodeYaml::parse(&stored);
     assert_eq!(joined(&[parsed.mistakes, parsed.warnings].concat()), "");
     assert_eq!(state.mirrored().as_deref().map(String::from_utf8_lossy), None);
-    assert!(at(&stored, "/roles/capabilities/virtual_ip").is_null());
+    assert!(at(&stored, "/virtual_ip").is_null());
     stored
 }
 
@@ -143,7 +143,7 @@ fn an_invited_machine_follows_later_changes() {
     assert_eq!(inviter.init(&[("NODE_K3S_ENABLED", "true")]).code, Some(0));
 
     let invited = (inviter.run(&["invite"], &[]).out + &file("A", "")).into_bytes();
-    let keys = ["/firewall/allow", "/k3s/server", "/virtual_ip", "/roles/capabilities/k3s_binary"];
+    let keys = ["/firewall/allow", "/k3s/server", "/roles/capabilities/virtual_ip", "/roles/capabilities/k3s_binary"];
     let settings = |own: &[u8]| json!(keys.map(|key| at(own, key)));
 
     let own = stored(&invited, "");
