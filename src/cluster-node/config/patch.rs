@@ -21,7 +21,7 @@ struct Item {
     key: Option<String>,
     /// The offset of the key, or of the dash.
     start: usize,
-    /// The offset after the key's colon.
+    /// The offset after the key's colon, or after the anchor that follows it.
     head_end: usize,
     value: Range<usize>,
     style: Style,
@@ -109,7 +109,7 @@ fn root(text: &str) -> Option<Item> {
         let mut item = match (key.take(), &event) {
             (Some(key), _) => key,
             (None, Event::Scalar(name, ..)) if *is_map => {
-                let head_end = end + text.get(end..)?.find(':')? + 1;
+                let head_end = after_anchor(text, end + text.get(end..)?.find(':')? + 1)?;
                 key = Some(Item { key: Some(name.to_string()), start: range.start, head_end, ..Item::default() });
                 continue;
             }
@@ -128,6 +128,12 @@ fn root(text: &str) -> Option<Item> {
         }
     }
     Some(open.pop()?.0.items.pop().unwrap_or_default())
+}
+
+/// The end of the anchor that follows the offset `at` on its line; `at` itself if there is none.
+fn after_anchor(text: &str, at: usize) -> Option<usize> {
+    let Some(name) = text.get(at..)?.trim_start_matches(' ').strip_prefix('&') else { return Some(at) };
+    Some(text.len() - name.trim_start_matches(|letter: char| !letter.is_whitespace()).len())
 }
 
 /// Whether the parser has made this scalar up, for a key without a value.
@@ -158,6 +164,7 @@ fn step(text: &str, item: &Item, old: &Value, new: &Value, is_in_flow: bool) -> 
                     step(text, item.items.get(at)?, old, new, is_flow)
                 }
                 (None, Some(value)) => addition(text, item, &json!([value])),
+                (Some(old), Some(value)) if new.get(at..)?.contains(old) => insertion(text, item, at, value),
                 // The only item is removed after its successor has taken over its indentation.
                 (Some(_), Some(value)) if old.len() == 1 => addition(text, item, &json!([value])),
                 _ => removal(text, item, at),
@@ -205,6 +212,16 @@ fn addition(text: &str, parent: &Item, new: &Value) -> Option<Splice> {
     Some(lines_after(text, end, column(text, last.start), &block(new)?))
 }
 
+/// Inserts `value` before the item `at` of the list `parent`, and before the lines of comments above that item.
+fn insertion(text: &str, parent: &Item, at: usize, value: &Value) -> Option<Splice> {
+    let start = parent.items.get(at)?.start;
+    if parent.style == Style::Flow {
+        return Some((start..start, format!("{}, ", flow(value)?)));
+    }
+    let previous_end = parent.items.get(..at)?.last().map_or(parent.head_end, |previous| previous.value.end);
+    Some(lines_after(text, previous_end, column(text, start), &block(&json!([value]))?))
+}
+
 /// Adds a top-level key after all comments, since those at the end may be keys of the last section.
 fn new_section(text: &str, root: &Item, new: &Value) -> Option<Splice> {
     let end = text.rfind("\n...").map_or(text.len(), |at| at + 1);
@@ -232,7 +249,11 @@ fn removal(text: &str, parent: &Item, at: usize) -> Option<Splice> {
         _ if has_own_lines => line_start..next_line(text, item.value.end).unwrap_or(text.len()),
         (_, Some(next)) => item.start..next.start,
         (Some(previous), None) => previous.value.end..item.value.end,
-        (None, None) => item.start..item.value.end,
+        // A flow collection may end with a comma, but not consist of one.
+        (None, None) => {
+            let rest = text.get(item.value.end..)?.trim_start().strip_prefix(',');
+            item.start..rest.map_or(item.value.end, |rest| text.len() - rest.len())
+        }
     };
     Some((range, String::new()))
 }

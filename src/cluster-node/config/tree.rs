@@ -60,8 +60,8 @@ pub fn sections(bytes: &[u8]) -> base::Result<Map<String, Value>> {
     Ok(parse(bytes).map_err(|mistakes| joined(&mistakes))?.as_object().cloned().unwrap_or_default())
 }
 
-/// Returns the file with the changes that `change` makes to its sections. All else keeps its bytes, unless an anchor that
-/// is in use is removed. The file is then written anew.
+/// Returns the file with the changes that `change` makes to its sections. All else keeps its bytes, unless that removes
+/// an anchor in use, or a key that comes by `<<`. The file is then written anew.
 ///
 /// # Errors
 /// The file has a syntax error.

@@ -169,7 +169,10 @@ fn an_inherited_value_goes_below_roles_and_follows_cluster_yaml() {
     let third = Layer::new("").mirrored(&second).expect("no copy");
 
     assert!(second.starts_with(text.as_bytes()));
-    assert_eq!(tree::parse(&second).expect("YAML")["virtual_ip"], "192.0.2.71");
+    // After a rollback, 0.4.1 would take a copy at the top level for the owner's override.
+    let values = tree::parse(&second).expect("YAML");
+    assert_eq!(values["virtual_ip"], Value::Null);
+    assert_eq!(values["roles"]["capabilities"]["virtual_ip"], "192.0.2.71");
     assert_eq!(String::from_utf8_lossy(&third).trim_end(), text.trim_end());
 }
 
@@ -291,4 +294,19 @@ fn an_edit_changes_only_the_bytes_of_its_value() {
         }
     }
     assert_eq!(wrong, []);
+}
+
+#[test]
+fn a_change_of_a_list_keeps_the_comments_of_its_other_items() {
+    let racks = "list:\n  # kitchen\n  - a # rack 1\n  # garage\n  - b # rack 2\n";
+    for (before, list, after) in [
+        (racks, json!(["c", "a", "b"]), racks.replace("list:\n", "list:\n  - c\n")),
+        (racks, json!(["a", "c", "b"]), racks.replace("1\n", "1\n  - c\n")),
+        ("list: [a, b] # mine\n", json!(["a", "c", "b"]), "list: [a, c, b] # mine\n".to_owned()),
+        ("list: [a,] # mine\n", json!([]), "list: [] # mine\n".to_owned()),
+        ("list: &all # mine\n  - a\n", json!([]), "list: &all [] # mine\n".to_owned()),
+    ] {
+        let edited = tree::edit(before.as_bytes(), |file| tree::set(file, "list", list)).expect("YAML");
+        assert_eq!(String::from_utf8_lossy(&edited), after);
+    }
 }
