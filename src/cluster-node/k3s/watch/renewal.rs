@@ -102,7 +102,11 @@ impl Surroundings for Performer<'_> {
     }
 
     fn ask_kubernetes(&mut self) -> base::Result<()> {
-        Ok(self.api.send(&requests::read_node(&self.api.node), deadline())?)
+        match self.api.send(&requests::read_node(&self.api.node), deadline()) {
+            // A server with `disable-agent` has no Node.
+            Err(error) if !error.is_not_found() => Err(error.into()),
+            _ => Ok(()),
+        }
     }
 }
 
