@@ -1,4 +1,4 @@
-//! `alerts:`. Like [`crate::virtual_ip`], it is stored below `roles.capabilities`, where older versions accept it.
+//! `alerts:`, in both of its [forms](crate::forms).
 
 use std::time::Duration;
 

@@ -1,8 +1,8 @@
-//! `backup:`. Like [`crate::virtual_ip`], it is stored below `roles.capabilities`, where older versions accept it.
+//! `backup:`, in both of its [forms](crate::forms).
 //!
-//! Those versions accept any value there, so a mistake in the stored form is only a warning. A mistake in this section
-//! never keeps a node from starting, but it stops the backups: a default in place of a mistyped retention would delete
-//! snapshots.
+//! Released versions accept any value below `roles.capabilities`, so a mistake there is only a warning. A mistake in
+//! this section never keeps a node from starting, but it stops the backups: a default in place of a mistyped
+//! retention would delete snapshots.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! `k3s_version:`, the minor version of k3s that a machine takes from the list of its image. Like
-//! [`crate::virtual_ip`], it is stored below `roles.capabilities`, where older versions accept it.
+//! `k3s_version:`, the minor version of k3s that a machine takes from the list of its image.
+//! It has [two forms](crate::forms).
 
 use crate::reader::{Field, Fields, Reader};
 use crate::{Config, Invalid, capabilities};

@@ -1,5 +1,5 @@
-//! `time_zone:`, which sets a machine's `/etc/localtime`. Like [`crate::virtual_ip`], it is stored below
-//! `roles.capabilities`, where older versions accept it.
+//! `time_zone:`, which sets a machine's `/etc/localtime`.
+//! It has [two forms](crate::forms).
 
 use crate::reader::{Field, Fields, Reader};
 use crate::{Config, Invalid, capabilities};

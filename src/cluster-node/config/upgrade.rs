@@ -1,5 +1,5 @@
-//! `upgrade:`, which has a machine take its upgrades from a channel. Like [`crate::virtual_ip`], it is stored below
-//! `roles.capabilities`, where older versions accept it.
+//! `upgrade:`, which has a machine take its upgrades from a channel.
+//! It has [two forms](crate::forms).
 
 use std::time::Duration;
 

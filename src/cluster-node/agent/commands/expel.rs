@@ -384,7 +384,7 @@ mod tests {
             "Node3 is expelled: 2 of 2 nodes refuse its identity for good, and use another key, 45e4cf33\n\
              with the new key: node1, node2\n\
              away: node4; each gets the key by itself when it is back\n\
-             away, and of an older version: node5; upgrade each, and it gets the key by itself\n\
+             away, with serf agent or a version of 0.1.0: node5; each gets the key once it runs this gossipd\n\
              without a valid record, and told no key: printer\n\
              Kubernetes: no server has deleted the node yet; if none does, type on one: k3s kubectl delete node node3\n\
              a new node needs the new key: 'node-agent invite' prints its configuration\n"

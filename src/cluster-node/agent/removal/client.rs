@@ -74,7 +74,7 @@ impl Server {
         let started = Instant::now();
         while started.elapsed() < ANSWER_TIMEOUT {
             let response = self.sockets.iter().find_map(exchange);
-            let outcome = response.ok_or("its node-agent does not answer, or is of an older version")?;
+            let outcome = response.ok_or("its node-agent does not answer")?;
             match outcome {
                 Some(result) => return Ok(result?),
                 // The server is still working on the request, or has no room for its job yet.

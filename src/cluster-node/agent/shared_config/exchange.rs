@@ -42,7 +42,7 @@ impl Route {
         })
     }
 
-    /// Sends a request; `None` if the peer does not answer, or is of an older version.
+    /// Sends a request; `None` if the peer does not answer.
     pub(super) async fn ask(&self, own: &Identity, request: Request) -> Option<Response> {
         let mut nonce = Nonce::default();
         random(&mut nonce).ok()?;

@@ -22,9 +22,6 @@ const FORGOTTEN_LIFETIME: Duration = Duration::from_hours(2);
 /// A node remembers at most this many forgotten identities, plus those that gossip still lists. If a returning member
 /// brings back an earlier one, that one is forgotten a second time.
 const MAX_FORGOTTEN: usize = 256;
-/// A member of version 0.1.0 keeps every join until its ledger is full, and brings the joins back without their marks.
-/// While there is such a member, a node also remembers the first identities, as many as fit into a ledger.
-const MAX_HELD_BY_OLDER: usize = 4_096;
 
 impl Membership {
     pub fn is_ephemeral(&self, node: &NodeId) -> bool {
@@ -80,12 +77,9 @@ impl Membership {
         self.forgotten_until.insert(node.clone(), self.now.boot() + lifetime);
 
         let in_gossip: BTreeSet<&NodeId> = self.observed.values().filter_map(|seen| seen.node.as_ref()).collect();
-        // The oldest `excess` entries are over the limit. The first `held` of them stay for members of version 0.1.0.
+        // The oldest `excess` entries are over the limit.
         let excess = self.stored.forgotten.len().saturating_sub(MAX_FORGOTTEN);
-        let held = if self.has_older_member() { excess.min(MAX_HELD_BY_OLDER) } else { 0 };
-        // At most two entries are dropped at a time, because a member that was just upgraded has yet to fetch the
-        // marks.
-        self.stored.forgotten.extract_if(held..excess, |node| !in_gossip.contains(node)).take(2).for_each(drop);
+        self.stored.forgotten.extract_if(..excess, |node| !in_gossip.contains(node)).for_each(drop);
 
         self.ledger_changed();
         true

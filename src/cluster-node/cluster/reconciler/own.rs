@@ -61,8 +61,8 @@ impl OwnRecord {
         LocalNode { record: self.record(), subnet: self.subnet, keyring, expelled, barred: BTreeMap::new() }
     }
 
-    /// The tags in gossip: the signed record, the k3s tag, the tag for direct requests, the digest of the expelled
-    /// identities, the version and the commit. The later ones are left out if there is no space.
+    /// The tags in gossip: the signed record, the k3s tag, the tag for direct requests, the version and the commit.
+    /// The later ones are left out if there is no space.
     pub fn tags(&self, k3s_tags: &k3s_policy::TagValues) -> Tags {
         let record = self.record();
         let mut tags = record.tags(&self.identity, &self.keyring);

@@ -4,8 +4,7 @@ use cluster::membership;
 use findings::{Finding, Kind};
 use mesh::record::{self, SOFTWARE_TAG, Tags};
 
-/// The releases before the last one. A machine announces the version of its image, which its builder may have chosen
-/// freely. So only these count as old, and not every lower number.
+/// The releases before the last one. A machine adds the date of its image, after a hyphen.
 const OLD_RELEASES: [&str; 4] = ["0.1.0", "0.2.0", "0.3.0", "0.4.0"];
 
 fn is_old(tags: &Tags) -> bool {
@@ -46,7 +45,6 @@ mod tests {
             ("third", tags(&[("m", "1")])),
             ("last", tags(&[("m", "2"), ("ver", "0.4.1-20270101.000000")])),
             ("serf", tags(&[("ver", "0.5.0")])),
-            ("own-scheme", tags(&[("m", "2"), ("ver", "0.3")])),
             ("full", tags(&[("m", "2")])),
         ];
         let warning = |from: usize| finding(peers[from..].iter().map(|(name, tags)| (*name, tags)));

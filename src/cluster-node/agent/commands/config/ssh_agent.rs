@@ -33,7 +33,7 @@ pub(crate) fn is_forwarded() -> bool {
     socket().is_some()
 }
 
-/// Signs `data` with one of `keys`. Ed25519 keys are tried first, because older machines can verify no others.
+/// Signs `data` with one of `keys`. Ed25519 keys are tried first, because an image before 0.3.0 verifies no others.
 pub(super) fn sign(keys: &BTreeSet<Key>, data: &[u8]) -> base::Result<SshSignature> {
     let (key, signature) = sign_to_blobs(keys, data)?;
     SshSignature::of_blobs(&key, &signature).ok_or_else(|| REFUSED.into())

@@ -71,9 +71,8 @@ fn ensure_key_is_current(paths: &Paths, report: Option<&Document>) -> Result<(),
     if report.is_some_and(|report| report.expelled_by.is_some()) {
         return Err(refusal("this node was expelled from the cluster; run the command on another node"));
     }
-    // Ask the agent directly: its report may lag behind an `expel` that was just interrupted. An agent of version 0.1.0
-    // does not know `Invite`, so it is asked for `Progress`.
-    let reply = control::ask(paths, &Command::Invite).or_else(|_| control::ask(paths, &Command::Progress));
+    // Ask the agent directly: its report may lag behind an `expel` that was just interrupted.
+    let reply = control::ask(paths, &Command::Invite);
     let status = match (&reply, report) {
         (Ok(reply), _) => &reply.progress.status,
         (Err(_), Some(report)) => &report.membership,

@@ -161,7 +161,7 @@ impl KeyChange {
         }
         if !self.older.is_empty() {
             text += &format!(
-                "away, and of an older version: {}; upgrade each, and it gets the key by itself\n",
+                "away, with serf agent or a version of 0.1.0: {}; each gets the key once it runs this gossipd\n",
                 self.older.join(", ")
             );
         }

@@ -398,9 +398,7 @@ const NO_RECORD_ADVICE: &str = "nothing was changed: if it is a node of yours, s
 const fn absent_member_advice(step: Step) -> &'static str {
     match step {
         Step::Install => "run the same command again if it is back before 'use'",
-        Step::Use | Step::Remove => {
-            "it gets the key by itself when it is back; an older version needs an upgrade for that"
-        }
+        Step::Use | Step::Remove => "it gets the key by itself when it is back; a serf agent does not",
     }
 }
 

@@ -668,26 +668,6 @@ fn a_member_that_is_cut_off_for_hours_leaves_no_live_ephemeral_node_out() {
 }
 
 #[test]
-fn an_older_member_brings_back_no_forgotten_node() {
-    let mut network = Network::new(2);
-    let first = network.add(true);
-    let last = network.add(true);
-    network.hosts[1].install("1");
-    network.pass(3);
-    let older = network.hosts.split_off(1).remove(0).node;
-    network.pass(1);
-
-    let own = network.node(0);
-    assert!(own.0.forget(&first));
-    // Fills the list of forgotten identities beyond its usual limit.
-    own.0.stored.forgotten.extend((0..=255).map(|seed| identity(seed).node_id().clone()));
-    assert!(own.0.forget(&last));
-
-    own.response_to(&older);
-    assert_eq!(own.members(), ["node0", "node1"]);
-}
-
-#[test]
 fn a_new_node_does_not_end_the_recovery_of_the_member_through_which_it_joins() {
     let mut network = Network::new(2);
     network.rotate(0, 1);
