@@ -1,4 +1,4 @@
-//! Reads the name and the signal masks of a process from `/proc`.
+//! Reads the name, the user and the signal masks of a process from `/proc`.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -8,6 +8,12 @@ pub(crate) fn read_proc(pid: i32, name: &str) -> io::Result<String> {
     let mut text = String::with_capacity(4096);
     File::open(format!("/proc/{pid}/{name}"))?.read_to_string(&mut text)?;
     Ok(text)
+}
+
+/// The effective uid of `pid`. The owner of `/proc/PID` is not that for a process that is not dumpable.
+pub(crate) fn user_of(pid: i32) -> Option<u32> {
+    let status = read_proc(pid, "status").ok()?;
+    status.lines().find_map(|line| line.strip_prefix("Uid:"))?.split_whitespace().nth(1)?.parse().ok()
 }
 
 /// Whether `pid` is `clusteros-init`.

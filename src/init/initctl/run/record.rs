@@ -17,6 +17,7 @@ use super::http::leads_to;
 use super::private_directory;
 use super::translation::{host, own_context, read_all, table, translate};
 use crate::exit_code::{Error, FAILURE};
+use crate::readers::proc_status::user_of;
 use crate::readers::status_document::Document;
 use crate::readers::table_files::read_node_files;
 use crate::readers::untrusted_files::read_text;
@@ -78,8 +79,7 @@ fn await_repair(directory: &Path, user: u32) -> PathBuf {
 
 /// Waits while the directory of the init `target` is restored: a script may call us right after its `chown -R`.
 fn await_repair_for(target: &Target) -> Option<PathBuf> {
-    let pid = Document::open(target).ok()?.pid()?;
-    let user = fs::metadata(format!("/proc/{pid}")).ok()?.uid();
+    let user = user_of(Document::open(target).ok()?.pid()?)?;
     Some(await_repair(&directory_of(target)?, user))
 }
 
@@ -146,6 +146,11 @@ pub(super) fn find(file: Option<&Path>, address: Option<&Address>, is_exact: boo
     // Each candidate must answer. The document alone proves nothing: a new init has none yet, and the last one outlives
     // its init.
     found.into_iter().find_map(|(_, owner, target, directory)| {
+        // An init that may not take back a directory after a `chown -R` has left it, and uses another one.
+        if target.pid.and_then(user_of).is_some_and(|user| user != owner) {
+            return None;
+        }
+
         let is_own = owner == geteuid().as_raw();
         // Another user may have written any pid into the directory, so only the lock proves that the process is an
         // init.
