@@ -4,6 +4,8 @@
 //!
 //! Tags: host, loop, command, guest-slow, emulated
 
+use std::time::Duration;
+
 use kit::need;
 use kit::{Node, Plan};
 
@@ -29,7 +31,13 @@ fn start(plan: Plan, options: &[&str], script: &str) -> Node {
     let node = plan.arguments(&[options, &["sh", "-c", &shell]].concat()).start();
     node.wait_for("daemon.up", "up");
     node.wait_for("server.up", "up");
+    leave_the_tick();
     node
+}
+
+/// A process that has started in the same clock tick as a signal counts as started after it.
+fn leave_the_tick() {
+    std::thread::sleep(Duration::from_millis(10));
 }
 
 /// Starts a server in the shell's process group. Without `--default-signal`, a background job ignores INT and QUIT.
@@ -51,8 +59,8 @@ fn a_server_behind_a_shell_gets_only_the_stop_signal() {
     // Each row: the options of PID 1, the signal that the test sends, and the signals that the server records.
     for (options, sent, expected) in [
         (&[][..], libc::SIGTERM, "TERM\n"),
-        (&[], libc::SIGQUIT, "QUIT\n"),
-        (&["-r", "TERM:QUIT"], libc::SIGTERM, "QUIT\n"),
+        (&["--budget", "1h"], libc::SIGQUIT, "QUIT\n"),
+        (&["--budget", "1h", "-r", "TERM:QUIT"], libc::SIGTERM, "QUIT\n"),
         (&["-r", "TERM:INT", "--kill-after", "1h"], libc::SIGTERM, "INT\n"),
         // A server reloads at HUP, so it still needs its stop signal.
         (&[], libc::SIGHUP, "HUP\nTERM\n"),
@@ -111,6 +119,99 @@ fn a_server_still_gets_term_if_the_command_exits_long_after_quit() {
     node.end();
 }
 
+/// Starts a node whose command runs `server` in the background, with the default action for every signal. The server
+/// has to write `up` to the file `got`.
+#[track_caller]
+fn start_behind_a_shell(plan: Plan, options: &[&str], server: &str) -> Node {
+    let shell = ["sh", "-c", "env --default-signal sh -c \"$0\" & wait", server];
+    let node = plan.arguments(&[options, &shell].concat()).start();
+    node.wait_for("got", "up");
+    leave_the_tick();
+    node
+}
+
+/// Like a JVM, it catches QUIT without stopping.
+const JVM: &str = "trap 'echo QUIT >>@/got' QUIT; trap 'echo TERM >>@/got; exit' TERM
+    echo up >>@/got; while :; do sleep 0.02; done";
+/// It records each TERM, and exits once the file `end` exists.
+const SLOW: &str = "trap 'echo TERM >>@/got' TERM
+    echo up >>@/got; until [ -e @/end ]; do sleep 0.02; done; echo saved >>@/got";
+
+#[test]
+fn a_process_that_outlives_its_stop_signal_gets_term() {
+    need!(kit::no_namespaces());
+    // The nodes wait at the same time.
+    let nodes = [
+        (Plan::new("jvm"), &[][..], libc::SIGQUIT),
+        (Plan::new("jvm"), &["-r", "TERM:QUIT"], libc::SIGTERM),
+        (Plan::new("jvm"), &["--kill-after", "10s"], libc::SIGQUIT),
+        (Plan::new("jvm").without_proc(), &[], libc::SIGQUIT),
+    ]
+    .map(|(plan, options, signal)| {
+        let node = start_behind_a_shell(plan, options, JVM);
+        node.signal(signal);
+        node
+    });
+
+    for mut node in nodes {
+        node.end();
+        assert_eq!(node.read("got"), "up\nQUIT\nTERM\n", "{}", node.read("out"));
+    }
+}
+
+/// Tags: host, loop, command
+#[test]
+fn the_child_of_a_killed_orphan_gets_term() {
+    need!(kit::no_namespaces());
+    let deaf = "trap '' TERM; env --default-signal sh -c \"$0\"; true";
+    let command = "sh -c \"$0\" \"$1\" & until [ -s @/got ]; do sleep 0.02; done";
+    let mut node = Plan::new("below").arguments(&["--kill-after", "300ms", "sh", "-c", command, deaf, JVM]).start();
+
+    assert_eq!(node.end(), 0);
+    assert_eq!(node.read("got"), "up\nTERM\n", "{}", node.read("out"));
+}
+
+#[test]
+fn the_orphans_of_a_stopped_command_have_as_long_as_the_runtime_waits() {
+    need!(kit::no_namespaces());
+    // The last node is asked twice.
+    let nodes = [&[][..], &["-c"], &[]].map(|options| {
+        let node = start_behind_a_shell(Plan::new("slow"), options, SLOW);
+        node.signal(libc::SIGTERM);
+        node.wait_for("got", "TERM");
+        node
+    });
+    nodes[2].signal(libc::SIGTERM);
+
+    // The orphan of a command that has ended by itself is killed, although its time began later.
+    let command = "sh -c \"$0\" & until [ -s @/got ]; do sleep 0.02; done; exit 3";
+    let mut ended = Plan::new("ended").arguments(&["sh", "-c", command, SLOW]).start();
+    assert_eq!(ended.end(), 3);
+
+    for mut node in nodes {
+        std::fs::write(node.dir.join("end"), "").expect("the end");
+        assert_eq!(node.end(), 128 + libc::SIGTERM);
+        assert_eq!(node.read("got"), "up\nTERM\nsaved\n", "{}", node.read("out"));
+    }
+}
+
+#[test]
+fn a_second_term_is_forwarded_and_only_ctrl_c_hurries() {
+    need!(kit::no_namespaces());
+    let command = format!("trap '' INT; {SLOW}");
+    let mut node = Plan::new("twice").arguments(&["--kill-after", "1h", "sh", "-c", &command]).start();
+    node.wait_for("got", "up");
+
+    for expected in ["TERM\n", "TERM\nTERM\n", "TERM\nTERM\nTERM\n"] {
+        node.signal(libc::SIGTERM);
+        node.wait_for("got", expected);
+    }
+    assert!(!node.read("out").contains("warning"), "{}", node.read("out"));
+
+    node.signal(libc::SIGINT);
+    assert_eq!(node.end(), 128 + libc::SIGKILL);
+}
+
 const WITHOUT_CAP_KILL: &str = "setpriv --bounding-set -kill {}";
 const REFUSAL: &str = "operation not permitted; a process of another user needs CAP_KILL";
 
@@ -125,7 +226,7 @@ fn a_refused_signal_to_the_command_is_logged_once() {
     node.wait_for("out", REFUSAL);
     node.signal(libc::SIGTERM);
     node.wait_for("out", "is still there");
-    node.signal(libc::SIGTERM);
+    node.signal(libc::SIGINT);
     node.end();
     assert_eq!(node.read("out").matches(REFUSAL).count(), 1, "{}", node.read("out"));
 }

@@ -812,12 +812,32 @@ END
     printf '[program:a]\ncommand=sh shell\nstopasgroup=true\n' >s.conf
     supervisord -n -c s.conf >out 2>&1 &
     within 30 test -e member.up -a -e daemon.up
+    # A process that has started in the same clock tick as a signal counts as started after it.
+    sleep 0.01
 
     kill $!
     await_line daemon TERM
     touch end
     wait $!
     [ "$(cat member)" = TERM ]
+}
+
+# Like a JVM, the member of the group catches QUIT without stopping.
+term_after_quit() {
+    cat >jvm <<'END'
+trap 'echo QUIT >>got' QUIT
+trap 'echo TERM >>got; exit' TERM
+touch up
+while :; do sleep 0.02; done
+END
+    printf '[program:a]\ncommand=sh -c "env --default-signal sh jvm & wait"\nstopasgroup=true\nstopsignal=QUIT\n' >s.conf
+    supervisord -n -c s.conf >out 2>&1 &
+    within 30 test -e up
+    sleep 0.01
+
+    kill $!
+    wait $!
+    [ "$(cat got)" = $'QUIT\nTERM' ]
 }
 
 # The init must not remove a table whose directory is merely named like one of `initctl run`.
@@ -911,6 +931,28 @@ lose_directories() {
 lost_by_a_user() { lose_directories "${nobody[@]}"; }
 lost_without_chown() { lose_directories setpriv --bounding-set=-chown; }
 lost_without_dac_override() { lose_directories setpriv --bounding-set=-all,+chown; }
+
+# The directory that was given away stays in /run, and root can act as its new owner.
+lost_in_a_hardened_container() {
+    local hardened=(setpriv '--bounding-set=-all,+chown,+setuid,+setgid,+kill')
+    chmod 755 /run
+    mkdir /var/log/app
+    cd /var/log/app
+    printf '[program:a]\ncommand=sh -c "echo line; exec cat"\nstartsecs=0\n' >s.conf
+    unshare --pid --fork --mount-proc --kill-child "${hardened[@]}" supervisord -n -c s.conf >out 2>&1 &
+    await_line out 'success: a'
+    local inside=(nsenter --target "$(children $!)" --pid --mount --wd "${hardened[@]}")
+
+    compgen -G '/run/initctl-run-*/record.json'
+    chown -R 33:33 /run || true
+    within 30 compgen -G '/tmp/initctl-run-*/record.json'
+    "${inside[@]}" supervisorctl restart a
+    within 30 output_matches line "${inside[@]}" supervisorctl tail a
+
+    printf '[program:b]\ncommand=cat\nstartsecs=0\n' >>s.conf
+    "${inside[@]}" supervisorctl update
+    await_line out 'success: b'
+}
 
 lost_and_given_back() {
     chmod 755 /run
@@ -1031,7 +1073,7 @@ case ${1:-} in
             own_lines emptied_directory emptied_at_the_start similar_directory full_directory leftovers \
             few_capabilities prompt_calls given_away_before given_away_later made_readable replaced_table odd_scripts \
             one_stop_signal lost_by_a_user lost_without_chown lost_without_dac_override lost_and_given_back \
-            given_away_after_kills; do
+            lost_in_a_hardened_container term_after_quit given_away_after_kills; do
             check "$name" "$0" --isolated "$name"
         done
     else

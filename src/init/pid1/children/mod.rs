@@ -16,7 +16,8 @@ pub(crate) mod unit_members;
 
 use std::collections::BTreeSet;
 
-use base::Signal;
+use crate::common::clock::time;
+use base::{Signal, Time};
 use cgroup::Cgroups;
 use process_table::{Process, Processes};
 use reaping::Reaping;
@@ -38,6 +39,12 @@ pub struct Children {
 }
 
 impl Children {
+    /// When the sweep that is in progress has to be repeated, and with which signal.
+    pub fn deferred_sweep(&mut self, machine: &Machine) -> Option<(Time, Signal)> {
+        let (signal, until) = machine.current_sweep()?;
+        Some((self.sweep.deadline(until.since(time()))?, signal))
+    }
+
     /// Signals all remaining children. Returns how many are left. `dying` is a child whose exit is being handled.
     pub fn sweep(&mut self, machine: &Machine, signal: Signal, dying: Option<i32>) -> usize {
         // From now on PID 1 reaps all children itself, because it has to know the exit of each.
@@ -45,7 +52,9 @@ impl Children {
 
         let processes = &self.processes;
         let is_logd = |process: &Process| machine.unit(process.unit).is_some_and(|unit| unit.last);
-        let left = self.sweep.signal(signal.0, |pid| dying == Some(pid) || processes.get(&pid).is_some_and(is_logd));
+        let is_spared = |pid| dying == Some(pid) || processes.get(&pid).is_some_and(is_logd);
+        let time_left = machine.current_sweep().map(|(_, until)| until.since(time()));
+        let left = self.sweep.signal(signal.0, time_left.unwrap_or_default(), is_spared);
 
         match left {
             Some(left) => left,

@@ -1,18 +1,30 @@
-//! Sends a signal to all remaining children, once to each.
+//! Sends a signal to all remaining children, once to each: first SIGTERM, and later SIGKILL.
+//!
+//! No child is killed without a SIGTERM. For that, each of the two signals is deferred for some children, until half of
+//! its time has passed:
+//!
+//! - SIGTERM, for a child that has got another stop signal. It may be stopping, as nginx at QUIT, or not, as a JVM.
+//! - SIGKILL, for a child that has had no SIGTERM, because its parent has only now been killed. It gets SIGTERM.
 
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
+use std::time::Duration;
 use std::{fmt, fs};
 
 use nix::libc::SIGTERM;
 
 use super::refused_signals;
 use super::stopped_group::StoppedGroup;
+use crate::common::clock::time;
+use base::Time;
 use sys::file::kernel_files;
 use sys::{process, signal};
 use units::boot::proc_stat::ProcStat;
+
+/// Stands for all processes where the children cannot be listed.
+const ALL: i32 = 0;
 
 /// A child that this process had before it executed our program, such as a background job of a shell that called
 /// `exec`. It is never signalled.
@@ -56,6 +68,12 @@ pub struct Sweep {
     left: BTreeSet<i32>,
     foreign: Vec<ForeignChild>,
     stopped_groups: Vec<StoppedGroup>,
+    /// The signal of the last call.
+    wanted: i32,
+    /// When half of the time for `wanted` has passed.
+    halfway: Time,
+    /// The children that get `wanted` only at `halfway`.
+    deferred: BTreeSet<i32>,
 }
 
 impl Sweep {
@@ -64,7 +82,7 @@ impl Sweep {
         Sweep { signalled, foreign, ..Sweep::default() }
     }
 
-    /// To be called just before `group` gets the stop signal `signal`. The children that it reaches get no SIGTERM.
+    /// To be called just before `group` gets the stop signal `signal`.
     pub fn record_stop(&mut self, group: i32, signal: i32) {
         self.stopped_groups.retain(|stopped| stopped.group != group);
         self.stopped_groups.push(StoppedGroup::new(group, signal));
@@ -76,10 +94,11 @@ impl Sweep {
         self.stopped_groups.clear();
     }
 
-    /// Whether a stop signal to its group has reached the child `pid`.
-    fn has_stop_signal(&self, pid: i32) -> bool {
-        let group = process::group(pid);
-        self.stopped_groups.iter().any(|stopped| Some(stopped.group) == group && stopped.has_reached(pid))
+    /// The stop signal to its group that has reached the child `pid`.
+    fn stop_signal(&self, pid: i32) -> Option<i32> {
+        let group = process::group(pid)?;
+        let stopped = self.stopped_groups.iter().find(|stopped| stopped.group == group)?;
+        stopped.has_reached(pid).then_some(stopped.signal)
     }
 
     /// The children that got a signal, each with the signal.
@@ -89,20 +108,32 @@ impl Sweep {
 
     /// Sends `wanted` to each child that has not got it yet, except those for which `spared` returns true. Returns how
     /// many children are left, without the spared ones. Orphans become our children when their parents exit, so a later
-    /// call may find more.
+    /// call may find more. `time_left` is the time that the children still have for `wanted`.
     ///
     /// Returns `None` without `/proc`. If we are PID 1 of a PID namespace, all its processes are then signalled,
-    /// spared or not. SIGTERM waits until the groups that have got a stop signal are empty.
-    pub fn signal(&mut self, wanted: i32, spared: impl Fn(i32) -> bool) -> Option<usize> {
+    /// spared or not. SIGTERM is deferred while a group that has got a stop signal has members.
+    pub fn signal(&mut self, wanted: i32, time_left: Duration, spared: impl Fn(i32) -> bool) -> Option<usize> {
+        let now = time();
+        if self.wanted != wanted {
+            self.wanted = wanted;
+            self.halfway = now + time_left;
+            self.deferred.clear();
+        }
+        self.halfway = self.halfway.min(now + time_left / 2);
+        let may_defer = now < self.halfway;
+        if !may_defer {
+            self.deferred.clear();
+        }
+
         if !process::has_children() {
             self.left.clear();
             return Some(0);
         }
 
         let Some(children) = children() else {
-            let must_wait = wanted == SIGTERM && self.stopped_groups.iter().any(StoppedGroup::has_members);
-            // The pid 0 stands for all processes.
-            if !must_wait && self.signalled.insert((0, wanted)) {
+            if may_defer && wanted == SIGTERM && self.stopped_groups.iter().any(StoppedGroup::has_members) {
+                self.deferred.insert(ALL);
+            } else if self.signalled.insert((ALL, wanted)) {
                 let _ = signal::send_all(wanted);
             }
             return None;
@@ -113,18 +144,49 @@ impl Sweep {
         // `is_child` excludes a child that the kernel is reaping: it is still listed for a moment, but its exit is
         // never reported.
         let is_target = |pid: &i32| !spared(*pid) && !is_foreign(*pid) && process::is_child(*pid);
-        self.left = children.into_iter().filter(is_target).collect();
+        let left: BTreeSet<i32> = children.into_iter().filter(is_target).collect();
 
-        for pid in &self.left {
-            let is_new = self.signalled.insert((*pid, wanted));
-            if !is_new || (wanted == SIGTERM && self.has_stop_signal(*pid)) {
-                continue;
+        for pid in &left {
+            if !self.signalled.contains(&(*pid, wanted)) && !self.deferred.contains(pid) {
+                self.signal_child(*pid, may_defer);
             }
-            // The child is not reaped yet, so its pid cannot be reused.
-            refused_signals::report(*pid, signal::send(*pid, wanted));
         }
 
+        self.left = left;
         Some(self.left.len())
+    }
+
+    /// Sends the child `pid` the wanted signal, or defers that.
+    fn signal_child(&mut self, pid: i32, may_defer: bool) {
+        let is_term = self.wanted == SIGTERM;
+        if !is_term && (!may_defer || self.signalled.contains(&(pid, SIGTERM))) {
+            return self.send(pid, self.wanted);
+        }
+
+        match (self.stop_signal(pid), is_term) {
+            (Some(SIGTERM), true) => drop(self.signalled.insert((pid, SIGTERM))),
+            (Some(_), true) if may_defer => drop(self.deferred.insert(pid)),
+            (_, true) | (Some(SIGTERM), false) => self.send(pid, self.wanted),
+            (_, false) => {
+                self.send(pid, SIGTERM);
+                self.deferred.insert(pid);
+            }
+        }
+    }
+
+    fn send(&mut self, pid: i32, number: i32) {
+        self.signalled.insert((pid, number));
+        // The child is not reaped yet, so its pid cannot be reused.
+        refused_signals::report(pid, signal::send(pid, number));
+    }
+
+    /// When [`Sweep::signal`] has to be called again for a deferred signal. A hurried shutdown shortens `time_left`.
+    pub fn deadline(&mut self, time_left: Duration) -> Option<Time> {
+        if self.deferred.is_empty() {
+            return None;
+        }
+        self.halfway = self.halfway.min(time() + time_left / 2);
+        Some(self.halfway)
     }
 
     /// The number of children that the last call has found and that are not reaped yet. Does not list them again.
@@ -135,6 +197,7 @@ impl Sweep {
     /// Forgets the reaped child `pid`: another process may get its pid.
     pub fn forget(&mut self, pid: i32) {
         self.left.remove(&pid);
+        self.deferred.remove(&pid);
         let entries: Vec<(i32, i32)> = self.signalled.range((pid, i32::MIN)..=(pid, i32::MAX)).copied().collect();
         for entry in entries {
             self.signalled.remove(&entry);

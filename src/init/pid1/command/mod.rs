@@ -12,7 +12,7 @@ mod recovery;
 use std::os::fd::AsRawFd;
 use std::time::Duration;
 
-use nix::libc::{SIGPIPE, SIGXFSZ};
+use nix::libc::{SIGINT, SIGPIPE, SIGTERM, SIGXFSZ};
 
 use crate::children::sweep::{self, ForeignChild, Sweep};
 use crate::children::{reaping, refused_signals};
@@ -31,7 +31,7 @@ use launch::Launch;
 use sys::program::reexec;
 use sys::signal::Received;
 use sys::{Errno, SignalState, Signals, Wait, descriptor, memory, pidfd, process, signal};
-use units::control::command_shutdown::{Limits, Shutdown, Step};
+use units::control::command_shutdown::{Limits, Requester, Shutdown, Step};
 use units::control::init_compat::LogEvent;
 use units::control::{CompatInit, Mode, Recipient, SignalAction, WrapOptions, meaning, wrap_options};
 use units::unit::machine::process_exit::CANNOT_EXECUTE;
@@ -58,6 +58,14 @@ enum Command {
     Exited(u8),
 }
 
+/// A forwarded signal that stops some commands. Java, for example, only prints its threads at QUIT.
+#[derive(Clone, Copy)]
+struct PossibleStop {
+    requester: Requester,
+    /// If the command still runs at this time, the signal did not stop it.
+    expires: Time,
+}
+
 /// How far PID 1 has prepared for a long run. See [`Wrapper::settle`].
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Age {
@@ -78,9 +86,8 @@ struct Wrapper {
     launch: Option<Launch>,
     shutdown: Option<Shutdown>,
     sweep: Sweep,
-    /// If the command still runs at this time, the last forwarded stop signal did not stop it. For example, Java only
-    /// prints its threads at QUIT.
-    stop_expires: Option<Time>,
+    /// The last forwarded stop signal, unless that was TERM.
+    possible_stop: Option<PossibleStop>,
     foreign: Vec<ForeignChild>,
     age: Age,
     /// Whether the kernel reaps the children that exit from now on.
@@ -123,7 +130,7 @@ pub fn run(mut options: Options, signal_state: SignalState, foreign: Vec<Foreign
         launch: None,
         shutdown: None,
         sweep: Sweep::new(Default::default(), foreign.clone()),
-        stop_expires: None,
+        possible_stop: None,
         foreign,
         age: Age::Young,
         kernel_reaps: false,
@@ -154,6 +161,11 @@ pub fn run(mut options: Options, signal_state: SignalState, foreign: Vec<Foreign
     }
 
     wrapper.run(options.drill)
+}
+
+/// Classifies the sender of a signal. A process outside of our PID namespace has the pid 0.
+fn requester(sender: i32) -> Requester {
+    if sender == 0 || sender == process::parent() { Requester::Runtime } else { Requester::Other }
 }
 
 impl Wrapper {
@@ -207,7 +219,7 @@ impl Wrapper {
             log::error!("{}", messages::command_not_forked(errno));
             self.wrap.not_run = true;
             self.command = Command::Exited(self.wrap.status(CANNOT_EXECUTE));
-            self.request_shutdown();
+            self.begin_shutdown();
         } else if self.log_throttle.admit(time(), FORK_THROTTLE_KEY) {
             log::warn!("{}", messages::command_not_forked(errno));
         }
@@ -234,7 +246,10 @@ impl Wrapper {
 
         let limit = match self.shutdown {
             _ if self.has_more_exits => Some(Duration::ZERO),
-            Some(shutdown) => Some(shutdown.deadline.since(time())),
+            Some(shutdown) => {
+                let deferred = self.sweep.deadline(shutdown.time_left(time(), self.limits));
+                Some(deferred.unwrap_or(shutdown.deadline).min(shutdown.deadline).since(time()))
+            }
             None if self.launch.is_some() => Some(RETRY_DELAY),
             None => (self.age == Age::Young).then_some(SETTLE_DELAY),
         };
@@ -291,13 +306,13 @@ impl Wrapper {
         }
 
         match meaning(number, if self.wrap.pause { Mode::Pause } else { Mode::Command }) {
-            SignalAction::Forward if self.wrap.shuts_down(number) => self.request_shutdown(),
-            SignalAction::Forward => self.forward(number),
+            SignalAction::Forward if self.wrap.shuts_down(number) && self.shutdown.is_none() => self.begin_shutdown(),
+            SignalAction::Forward => self.forward(number, pid),
             SignalAction::Shutdown(_) => {
                 if self.log_throttle.admit(time(), number) {
                     log::info!("pid {pid} user {user} asks to shut down ({})", name(Signal(number)));
                 }
-                self.request_shutdown();
+                self.handle_request(number, pid);
             }
             SignalAction::Ignore(reason) if self.log_throttle.admit(time(), number) => {
                 log::info!("{} from pid {pid} user {user} is ignored: {reason}", name(Signal(number)));
@@ -307,22 +322,24 @@ impl Wrapper {
     }
 
     /// Sends the command this signal, or the one that replaces it according to `--rewrite`.
-    fn forward(&mut self, number: i32) {
+    fn forward(&mut self, number: i32, sender: i32) {
         self.compat().log(LogEvent::Received(Signal(number)));
         let passed = self.wrap.passes(number);
         match (passed, &self.command) {
             (None, _) => log::debug!("{} is dropped, as asked", name(Signal(number))),
             (Some(passed), Command::Running(child)) => {
                 log::debug!("passing {} on to pid {}", name(passed), child.pid);
-                if self.wrap.stops_group(number) {
+                if self.wrap.stops(number) && self.wrap.recipient() == Recipient::Group {
                     self.sweep.record_stop(child.pid, passed.0);
-                    let grace = self.wrap.grace().unwrap_or(STOP_SIGNAL_WINDOW);
-                    self.stop_expires = (number != Signal::TERM.0).then(|| time() + grace);
                 }
                 // A terminal stops the whole group, so SIGCONT goes to the whole group.
                 child.signal(passed, if passed == Signal::CONT { Recipient::Group } else { self.wrap.recipient() });
+                if self.wrap.stops(number) {
+                    self.handle_forwarded_stop(number, sender);
+                }
             }
-            (Some(passed), _) if wrap_options::ends(passed) => self.request_shutdown(),
+            (Some(_), _) if self.wrap.stops(number) => self.handle_request(number, sender),
+            (Some(passed), _) if wrap_options::ends(passed) && self.shutdown.is_none() => self.begin_shutdown(),
             (Some(_), _) => {}
         }
 
@@ -330,20 +347,41 @@ impl Wrapper {
         self.compat().stop_at(number);
     }
 
-    /// Begins the shutdown, or hurries it.
-    fn request_shutdown(&mut self) {
-        if let Some(shutdown) = &mut self.shutdown {
-            log::warn!("{}", if shutdown.repeats == 0 { messages::HURRIED } else { messages::FORCED });
-            return shutdown.hurry(time());
+    /// Notes that the running command was asked to stop, which decides how much time its orphans get.
+    fn handle_forwarded_stop(&mut self, number: i32, sender: i32) {
+        if number == SIGTERM {
+            self.limits.grant(requester(sender));
+            self.possible_stop = None;
+        } else if self.shutdown.is_some() {
+            self.handle_request(number, sender);
+        } else {
+            let expires = time() + self.wrap.grace().unwrap_or(STOP_SIGNAL_WINDOW);
+            self.possible_stop = Some(PossibleStop { requester: requester(sender), expires });
         }
+    }
 
+    /// Handles a request to shut down. Only INT, which is Ctrl-C, hurries a shutdown: a `preStop` hook or a script may
+    /// ask before the runtime does.
+    fn handle_request(&mut self, number: i32, sender: i32) {
+        self.limits.grant(requester(sender));
+        match &mut self.shutdown {
+            None => self.begin_shutdown(),
+            Some(shutdown) if number == SIGINT => {
+                log::warn!("{}", if shutdown.repeats == 0 { messages::HURRIED } else { messages::FORCED });
+                shutdown.hurry(time());
+            }
+            Some(shutdown) => shutdown.extend(self.limits),
+        }
+    }
+
+    fn begin_shutdown(&mut self) {
         if let Command::Running(child) = &self.command {
-            let stop_signal = self.wrap.passes(Signal::TERM.0);
+            let stop_signal = self.wrap.passes(SIGTERM);
             if let Some(Signal(number)) = stop_signal
-                && self.wrap.stops_group(Signal::TERM.0)
+                && self.wrap.recipient() == Recipient::Group
             {
                 self.sweep.record_stop(child.pid, number);
-                self.stop_expires = None;
+                self.possible_stop = None;
             }
             for signal in stop_signal.into_iter().chain([Signal::CONT]) {
                 child.signal(signal, self.wrap.recipient());
@@ -410,15 +448,17 @@ impl Wrapper {
             }
         };
 
-        if self.stop_expires.is_some_and(|expiry| expiry < time()) {
-            self.sweep.forget_stops();
+        match self.possible_stop {
+            Some(stop) if stop.expires < time() => self.sweep.forget_stops(),
+            Some(stop) => self.limits.grant(stop.requester),
+            None => {}
         }
 
         self.compat().command_exited(pid, how);
         self.command = Command::Exited(self.wrap.status(status));
         match &mut self.shutdown {
             Some(shutdown) => shutdown.command_exited(time(), self.limits),
-            None => self.request_shutdown(),
+            None => self.begin_shutdown(),
         }
     }
 
@@ -428,8 +468,8 @@ impl Wrapper {
             let mut shutdown = self.shutdown?;
             let is_complete = match shutdown.step {
                 Step::StopCommand | Step::KillCommand => false,
-                Step::StopOrphans => !self.signal_orphans(Signal::TERM),
-                Step::KillOrphans => !self.signal_orphans(Signal::KILL),
+                Step::StopOrphans => !self.signal_orphans(Signal::TERM, shutdown),
+                Step::KillOrphans => !self.signal_orphans(Signal::KILL, shutdown),
                 Step::GiveUp => true,
             };
             if is_complete {
@@ -457,14 +497,14 @@ impl Wrapper {
     }
 
     /// Sends `signal` to the children that have not got it yet. Returns whether any is left.
-    fn signal_orphans(&mut self, signal: Signal) -> bool {
+    fn signal_orphans(&mut self, signal: Signal, shutdown: Shutdown) -> bool {
         if self.compat().leaves_orphans() || !process::has_children() {
             return false;
         }
 
         // Listing the children takes time, and the command's status must not be lost meanwhile.
         self.save_progress();
-        match self.sweep.signal(signal.0, |_| false) {
+        match self.sweep.signal(signal.0, shutdown.time_left(time(), self.limits), |_| false) {
             Some(left) => left > 0,
             None => sweep::any_process_left(),
         }

@@ -124,6 +124,7 @@ impl Node {
         }
 
         let retry_stuck_sockets_at = self.notify_sockets.are_stuck().then(|| time() + SHORTAGE_RETRY_DELAY);
+        let deferred_sweep = self.children.deferred_sweep(&self.machine);
         let others = [
             self.status_writer.deadline(),
             self.reexec.deadline(),
@@ -131,6 +132,7 @@ impl Node {
             self.manager.deadline(),
             self.children.reaping.deadline(),
             retry_stuck_sockets_at,
+            deferred_sweep.map(|(due, _)| due),
         ];
 
         // While there is more to do, the deadline does not matter. It is not computed then, because the state machine
@@ -153,6 +155,11 @@ impl Node {
         let began = time();
         let mut woke = self.wait(limit);
         self.extend_deadlines(began);
+        if let Some((due, signal)) = deferred_sweep
+            && due <= time()
+        {
+            self.children.sweep_again = Some(signal);
+        }
 
         if should_trim && !woke {
             self.state.trimmed = true;

@@ -105,7 +105,7 @@ pub fn reap(platform: Platform, foreign: Vec<ForeignChild>) -> u8 {
 
         if let Some(until) = deadline {
             let wanted = if killing { SIGKILL } else { SIGTERM };
-            let all_gone = match sweep.signal(wanted, |_| false) {
+            let all_gone = match sweep.signal(wanted, Duration::ZERO, |_| false) {
                 Some(left) => left == 0,
                 None => !sweep::any_process_left(),
             };

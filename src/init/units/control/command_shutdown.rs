@@ -5,28 +5,47 @@ use std::time::Duration;
 use super::WrapOptions;
 use base::Time;
 
-/// The time for a shutdown: a second less than `docker stop` allows.
-const DEFAULT_BUDGET: Duration = Duration::from_secs(9);
-/// The usual time between SIGTERM and SIGKILL for orphans.
+/// The time between SIGTERM and SIGKILL for the orphans of a command that has ended by itself, or was killed.
 const ORPHAN_GRACE: Duration = Duration::from_secs(5);
-/// The limit of every grace after a second request.
+/// That time after a request of [`Requester::Other`]. Kubernetes waits as long by default.
+const REQUESTED_GRACE: Duration = Duration::from_secs(30);
+/// How long `docker stop` waits by default.
+const USUAL_RUNTIME_TIMEOUT: Duration = Duration::from_secs(10);
+/// The limit of every grace after a Ctrl-C.
 const HURRIED_GRACE: Duration = Duration::from_secs(1);
 /// How long to wait after SIGKILL. A process that is still left by then is in uninterruptible sleep.
 const KILL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The times that the command line grants.
+/// The sender of a stop signal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Requester {
+    /// The container's runtime, or the parent of the init. It has its own timeout, and sends SIGKILL after it.
+    Runtime,
+    /// Any other process, such as a script that runs `kill 1`. No SIGKILL may follow.
+    Other,
+}
+
+/// The times that the command line and the stop signals grant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     kill_after: Option<Duration>,
-    budget: Duration,
+    budget: Option<Duration>,
+    orphan_grace: Duration,
 }
 
 impl Limits {
     /// The limits for `wrap`, and for `--budget` if that was given.
     pub fn new(wrap: &WrapOptions, budget: Option<Duration>) -> Limits {
-        let kill_after = wrap.grace();
-        let needed = kill_after.unwrap_or_default().saturating_add(ORPHAN_GRACE);
-        Limits { kill_after, budget: budget.unwrap_or(needed.max(DEFAULT_BUDGET)) }
+        Limits { kill_after: wrap.grace(), budget, orphan_grace: ORPHAN_GRACE }
+    }
+
+    /// Gives the orphans the time that a stop by `requester` allows, unless `--kill-after` has set theirs. The server
+    /// of a shell-form `CMD` is such an orphan.
+    pub fn grant(&mut self, requester: Requester) {
+        if self.kill_after.is_none() {
+            let is_bounded = requester == Requester::Runtime || self.budget.is_some();
+            self.orphan_grace = self.orphan_grace.max(if is_bounded { Duration::MAX } else { REQUESTED_GRACE });
+        }
     }
 }
 
@@ -55,7 +74,7 @@ impl Step {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Shutdown {
     pub began: Time,
-    /// How often the shutdown was requested again: 0, 1 or 2.
+    /// How often the shutdown was hurried: 0, 1 or 2.
     pub repeats: u8,
     /// The present step.
     pub step: Step,
@@ -71,8 +90,22 @@ impl Shutdown {
         shutdown
     }
 
-    /// Handles a further request. The second request shortens every grace period, and the third one ends the grace
-    /// periods at once.
+    /// Applies `limits` after a further request, which may have granted more time. It never shortens any.
+    pub fn extend(&mut self, limits: Limits) {
+        if self.step == Step::StopOrphans && self.repeats == 0 && limits.kill_after.is_none() {
+            let granted = limits.orphan_grace.min(limits.budget.unwrap_or(Duration::MAX));
+            self.deadline = self.deadline.max(self.began + granted);
+        }
+    }
+
+    /// The time that the orphans can count on in this step. If no option has set it, the runtime may kill them before
+    /// our deadline.
+    pub fn time_left(&self, now: Time, limits: Limits) -> Duration {
+        let left = self.deadline.since(now).min(self.longest_grace());
+        if limits.kill_after.or(limits.budget).is_some() { left } else { left.min(USUAL_RUNTIME_TIMEOUT) }
+    }
+
+    /// Handles a Ctrl-C. The first one shortens every grace period, and the second one ends them at once.
     pub fn hurry(&mut self, now: Time) {
         self.repeats = (self.repeats + 1).min(2);
         if matches!(self.step, Step::StopCommand | Step::StopOrphans) {
@@ -98,7 +131,7 @@ impl Shutdown {
 
     fn enter(&mut self, step: Step, now: Time, limits: Limits) {
         let kill_after_deadline = limits.kill_after.map(|grace| self.began + grace);
-        let latest = (self.began + limits.budget).min(now + self.longest_grace());
+        let latest = (self.began + limits.budget.unwrap_or(Duration::MAX)).min(now + self.longest_grace());
 
         self.step = step;
         self.deadline = match step {
@@ -106,7 +139,7 @@ impl Shutdown {
             // If the command has used up the time of `--kill-after`, the orphans still get the usual grace.
             Step::StopOrphans => match kill_after_deadline {
                 Some(deadline) if deadline > now => deadline.min(latest),
-                _ => (now + ORPHAN_GRACE).min(latest),
+                _ => (now + limits.orphan_grace).min(latest),
             },
             Step::KillCommand | Step::KillOrphans => now + KILL_TIMEOUT,
             Step::GiveUp => now,
@@ -156,11 +189,42 @@ mod tests {
     }
 
     #[test]
+    fn a_stop_signal_grants_time_before_and_after_the_exit_of_the_command() {
+        for (mut limits, requester, killed) in [
+            (limits(None, None), Requester::Runtime, None),
+            (limits(None, None), Requester::Other, Some(30)),
+            (limits(None, Some(70)), Requester::Runtime, Some(70)),
+            (limits(None, Some(70)), Requester::Other, Some(70)),
+            (limits(Some("2s"), None), Requester::Runtime, Some(2)),
+        ] {
+            let mut asked_later = Shutdown::begin(at(0), limits, false);
+            limits.grant(requester);
+            limits.grant(Requester::Other);
+            asked_later.extend(limits);
+
+            assert_eq!(asked_later, Shutdown::begin(at(0), limits, false), "{limits:?}");
+            assert_eq!(schedule(asked_later, limits).first().map(|(second, _)| *second), killed, "{limits:?}");
+        }
+    }
+
+    #[test]
+    fn a_request_does_not_undo_a_ctrl_c() {
+        let mut limits = limits(None, None);
+        let mut shutdown = Shutdown::begin(at(0), limits, false);
+        shutdown.hurry(at(1));
+
+        limits.grant(Requester::Runtime);
+        shutdown.extend(limits);
+
+        assert_eq!(shutdown.deadline, at(2));
+    }
+
+    #[test]
     fn a_shutdown_goes_on_if_the_command_survives_sigkill() {
         let limits = limits(Some("20s"), None);
         assert_eq!(
             schedule(Shutdown::begin(at(0), limits, true), limits),
-            [(20, Step::KillCommand), (22, Step::StopOrphans), (25, Step::KillOrphans), (27, Step::GiveUp)]
+            [(20, Step::KillCommand), (22, Step::StopOrphans), (27, Step::KillOrphans), (29, Step::GiveUp)]
         );
     }
 
@@ -176,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn a_second_request_hurries_and_a_third_one_kills() {
+    fn a_ctrl_c_hurries_and_a_second_one_kills() {
         let limits = limits(Some("20s"), None);
         let mut shutdown = Shutdown::begin(at(0), limits, true);
         shutdown.hurry(at(2));

@@ -375,6 +375,12 @@ impl Machine {
         ends_with_main_process && self.phase.stops_units() && self.stop_signal(id) == Some(signal)
     }
 
+    /// The signal that the orphans get now, and the end of their time for it. A forced shutdown grants none.
+    pub fn current_sweep(&self) -> Option<(Signal, Time)> {
+        let NodePhase::Sweeping { progress, signal, until, .. } = self.phase else { return None };
+        Some((signal, if progress.forced { progress.started } else { until }))
+    }
+
     /// Handles the result of a sweep: if no child is left, the logs are closed.
     pub(crate) fn swept(&mut self, now: Time, left: usize) {
         if left == 0 && matches!(self.phase, NodePhase::Sweeping { .. }) {
