@@ -150,6 +150,9 @@ fn wait_reports_a_failed_start() {
         )
     );
 
+    let already = "job is done already; `initctl restart job` runs it again\n";
+    assert_eq!(run_from_outside(&node, &["start", "job", "--wait"]), quiet(0, already));
+    assert_eq!(node.read("jobs"), "x\n");
     assert_eq!(run_from_outside(&node, &["restart", "job", "--wait"]), quiet(0, "job is done\n"));
     assert_eq!(node.read("jobs"), "x\nx\n");
     assert_eq!(run_from_outside(&node, &["stop", "crash", "--wait"]), quiet(0, "crash is off\n"));

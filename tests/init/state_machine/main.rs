@@ -8,6 +8,7 @@
 //! `BLESS=1` writes the golden files again. Check the diff before you commit it.
 
 mod scenario;
+mod set_up;
 mod stop_settings;
 mod success;
 

@@ -67,9 +67,10 @@ fn a_slow_start_is_logged_once() {
 fn a_job_that_is_done_runs_again_when_it_is_asked_for() {
     let once = |name: &str| Unit { kind: Kind::Oneshot, ..unit(name) };
     let mount = Unit { stop: Some(vec!["umount".to_owned()]), ..once("mount") };
+    let base = Unit { restart: Restart::OnFailure, ..unit("base") };
     let bound = Unit { binds: vec![UnitId(2)], ..unit("web") };
-    let mut scenario =
-        Scenario::new(vec![once("job"), mount, once("base"), bound, Unit { needs: vec![need(0)], ..unit("after") }]);
+    let job = Unit { schedule: Some("@daily".to_owned()), run_at_start: true, ..once("job") };
+    let mut scenario = Scenario::new(vec![job, mount, base, bound, Unit { needs: vec![need(0)], ..unit("after") }]);
 
     scenario
         .exec("job")

@@ -677,7 +677,10 @@ impl Lifetime {
                 };
                 // A failed exec always exits with 127 here, but PID 1 chooses between 126 and 127 by the errno.
                 let not_execed = self.main_ended == Some(ExitReason::Code(127)) && matches!(verdict.status, 126 | 127);
-                if verdict.status != expected && !not_execed {
+                // A oneshot that was cut short turns a success of the command into 1.
+                let has_set_up = self.kernel.table.units.iter().any(|unit| unit.kind == Kind::Oneshot);
+                let is_cut_short = has_set_up && (expected, verdict.status) == (0, 1);
+                if verdict.status != expected && !not_execed && !is_cut_short {
                     return Err(format!("the command ended with {expected}, the verdict is {verdict:?}"));
                 }
             }

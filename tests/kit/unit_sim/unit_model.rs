@@ -132,9 +132,10 @@ impl Lifetime {
         let is_running_dependent = |unit: &Unit| {
             unit.binds.contains(&request.unit) && views.iter().any(|other| other.name == unit.name && is_active(other))
         };
-        // A start request does not run a completed unit again if it has a stop command, if it has left a service
-        // running (then `why` has a value), or if a running unit binds to it.
-        let stays_done = self.started(request.unit).is_some_and(|unit| unit.stop.is_some())
+        // A start request does not run a completed unit again if it is a oneshot and no job, if it has a stop command,
+        // if it has left a service running (then `why` has a value), or if a running unit binds to it.
+        let stays_done = (self.unit(request.unit).kind == Kind::Oneshot && self.unit(request.unit).schedule.is_none())
+            || self.started(request.unit).is_some_and(|unit| unit.stop.is_some())
             || (view.state.word() == "done" && view.why.is_some())
             || self.kernel.table.units.iter().any(is_running_dependent);
 

@@ -164,9 +164,7 @@ impl<'a> PendingRequests<'a> {
             Outcome::Accepted => self.options.wait.is_some(),
             Outcome::Done(_) if stayed_done(operation, unit, &self.before, status) => {
                 if !self.options.quiet {
-                    done.push_str(&format!(
-                        "{unit} is done already; `initctl restart {unit}` undoes it and runs it again\n"
-                    ));
+                    done.push_str(&format!("{unit} is done already; `initctl restart {unit}` runs it again\n"));
                 }
                 false
             }

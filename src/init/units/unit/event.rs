@@ -294,7 +294,8 @@ pub struct Verdict {
     /// Whether PID 1 exits, or the machine powers off, reboots or halts.
     pub goal: Goal,
     /// The exit status, if PID 1 exits: that of the unit whose `give-up` ended the node (never 0), otherwise that of
-    /// the main command (128 + N after signal N), otherwise 0, or 1 if something had to be killed.
+    /// the main command (128 + N after signal N), otherwise 0, or 1 if something had to be killed. It is 1 in place of
+    /// 0 if the set-up was cut short.
     pub status: u8,
 }
 

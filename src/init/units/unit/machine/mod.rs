@@ -17,6 +17,7 @@ pub(crate) mod reload;
 pub(crate) mod request_handling;
 pub(crate) mod restart_policy;
 pub(crate) mod runtimes;
+mod set_up;
 pub(crate) mod shutdown;
 pub(crate) mod state;
 pub(crate) mod stop_settings;
@@ -67,6 +68,8 @@ pub struct Machine {
     pub(super) main_status: Option<u8>,
     /// The exit status of the unit whose `give-up` ends the node, or of one with `sets-status`.
     pub(super) cause_status: Option<u8>,
+    /// The shutdown began before the set-up was complete, or before the command had started.
+    pub(super) set_up_cut_short: bool,
     /// Something had to be killed during the shutdown.
     pub(super) killed: bool,
     /// The kernel has refused a signal, so a process that outlives SIGKILL may never have got it. Otherwise such a

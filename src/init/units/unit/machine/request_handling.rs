@@ -2,7 +2,7 @@
 
 use super::shutdown::NodePhase;
 use super::state::{State, Stop, UnitRuntime};
-use crate::unit::{Action, Level, Machine, Operation, Request, Target, UnitId, messages};
+use crate::unit::{Action, Kind, Level, Machine, Operation, Request, Target, UnitId, messages};
 use base::{Signal, Time};
 
 /// `when` is only evaluated when the table is read, because PID 1 itself reads no files.
@@ -37,14 +37,18 @@ impl Machine {
         if up.is_empty() && not_up.is_empty() { None } else { Some(messages::forwards(&up, &not_up)) }
     }
 
-    /// Whether a start request runs a unit that is `done` again. A job always runs again. Another unit does only if it
-    /// needs no stop first, and if all units that are bound to it are down.
+    /// Whether a start request runs a unit that is `done` again. A job always runs again, and another oneshot never: a
+    /// start with `--wait` is also the way to wait for it. A service does only if it needs no stop first, and if all
+    /// units that are bound to it are down.
     fn runs_again(&self, id: UnitId) -> bool {
         let (Some(unit), Some(runtime)) = (self.unit(id), self.runtime(id)) else { return false };
         let bound_are_down =
             || self.dependency_index.bound(id).iter().all(|bound| self.runtime(*bound).is_none_or(UnitRuntime::down));
-        runtime.state == State::Done
-            && (unit.schedule.is_some() || (!runtime.stops_when_done(unit) && bound_are_down()))
+        match unit.kind {
+            _ if runtime.state != State::Done => false,
+            Kind::Oneshot => unit.schedule.is_some(),
+            Kind::Service => !runtime.stops_when_done(unit) && bound_are_down(),
+        }
     }
 
     /// Performs a request, or refuses it with a reason.

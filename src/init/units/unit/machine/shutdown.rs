@@ -157,6 +157,7 @@ impl Machine {
             let until = now + self.options.budget;
             self.phase =
                 NodePhase::Stopping(ShutdownProgress { goal, started: now, until, hurried: false, forced: false });
+            self.judge_set_up();
             self.clear_wanted();
             self.limit_running_stops(now);
             self.log(Level::Info, messages::shutting_down(goal));
@@ -456,10 +457,10 @@ impl Machine {
     /// The goal and the exit status of the shutdown; `None` until it is complete.
     pub fn verdict(&self) -> Option<Verdict> {
         let NodePhase::Halted(goal) = self.phase else { return None };
-        let status = match self.cause_status.or(self.main_status) {
-            Some(status) => status,
-            None if self.killed => 1,
-            None => 0,
+        let status = match (self.cause_status, self.main_status) {
+            (Some(status), _) | (None, Some(status @ 1..)) => status,
+            (None, Some(0)) => u8::from(self.set_up_cut_short),
+            (None, None) => u8::from(self.set_up_cut_short || self.killed),
         };
         Some(Verdict { goal, status })
     }

@@ -319,7 +319,7 @@ pub(crate) struct UnitRuntime {
     pub last_exit: Option<ExitReason>,
     /// The error that the exec pipe of the running main process reported.
     pub exec_error: Option<SpawnError>,
-    /// PID 1 has logged that its start takes long.
+    /// PID 1 has logged that its start takes long, or for the command, the set-up.
     pub slow: bool,
     /// The text of its last `STATUS=`.
     pub status: Option<String>,

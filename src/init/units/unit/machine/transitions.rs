@@ -30,6 +30,8 @@ pub(crate) enum Decision {
     Start,
     /// Log that the start takes long.
     LogSlowStart,
+    /// Log that the command goes on waiting for the set-up.
+    LogSlowSetUp,
     /// Run its probe.
     RunProbe,
     /// Kill its probe.
@@ -111,7 +113,11 @@ impl Machine {
             State::Waiting if !self.phase_allows_start(unit) => None,
             State::Waiting if self.may_start(id, unit, runtime) => Some(Decision::Start),
             State::Waiting if self.waits_for_wants(unit, runtime) && now >= runtime.wanted_since + WANTS_TIMEOUT => {
-                Some(Decision::GiveUpWants)
+                if !unit.main || self.command_deadline(runtime).is_some_and(|deadline| now >= deadline) {
+                    Some(Decision::GiveUpWants)
+                } else {
+                    (!runtime.slow).then_some(Decision::LogSlowSetUp)
+                }
             }
             State::Waiting => None,
             State::Backoff { .. } if !runtime.wanted => Some(Decision::TurnOff),
@@ -191,6 +197,12 @@ impl Machine {
             || (unit.schedule.is_none() && self.has_run_once(need.unit))
     }
 
+    /// The `needs` and `binds` that keep `unit` from starting.
+    pub(crate) fn missing_dependencies(&self, unit: &Unit) -> impl Iterator<Item = UnitId> {
+        let needs = unit.needs.iter().filter(|need| !self.met(unit, need)).map(|need| need.unit);
+        needs.chain(unit.binds.iter().copied().filter(|bind| !self.is_available(*bind)))
+    }
+
     /// Whether the unit is a job with `run-at-start` that has succeeded once. A later run, or its failure, must not
     /// keep a service from restarting. Another job still waits for the result of the latest run.
     fn has_run_once(&self, id: UnitId) -> bool {
@@ -201,13 +213,11 @@ impl Machine {
     /// Whether the unit waits for another unit that is down. A job whose run is in progress or requested does not count
     /// as down.
     pub(crate) fn is_blocked(&self, unit: &Unit, runtime: &UnitRuntime) -> bool {
-        let needs = unit.needs.iter().filter(|need| !self.met(unit, need)).map(|need| need.unit);
-        let binds = unit.binds.iter().copied().filter(|bind| !self.is_available(*bind));
         let is_running_job = |id: UnitId| {
             self.unit(id).is_some_and(|other| other.schedule.is_some())
                 && self.runtime(id).is_some_and(|other| !other.settled() || other.restart_pending)
         };
-        runtime.state == State::Waiting && !needs.chain(binds).all(is_running_job)
+        runtime.state == State::Waiting && !self.missing_dependencies(unit).all(is_running_job)
     }
 
     /// Whether the unit is ready or done, and does not have to stop.
@@ -255,7 +265,17 @@ impl Machine {
                 self.queue.push_back(Action::Spawn { unit: id, role: Role::Probe });
             }
             Decision::KillProbe => self.kill_probe(id),
-            Decision::GiveUpWants => runtime.wants_over = true,
+            Decision::GiveUpWants if !unit.main => runtime.wants_over = true,
+            Decision::GiveUpWants => {
+                self.log(Level::Warning, messages::command_gives_up(self.waits_for(id)));
+                if let Some(runtime) = self.runtimes.touch(id) {
+                    runtime.wants_over = true;
+                }
+            }
+            Decision::LogSlowSetUp => {
+                runtime.slow = true;
+                self.log(Level::Info, messages::command_waits(self.waits_for(id)));
+            }
             Decision::LogSlowStart => {
                 runtime.slow = true;
                 let text = messages::slow(unit, now.since(runtime.last_start));
@@ -464,9 +484,9 @@ impl Machine {
     pub(crate) fn unit_deadline(&self, id: UnitId, runtime: &UnitRuntime, unit: &Unit) -> Option<Time> {
         let running = matches!(self.phase, NodePhase::Running);
         match &runtime.state {
-            State::Waiting => {
-                (running && self.waits_for_wants(unit, runtime)).then_some(runtime.wanted_since + WANTS_TIMEOUT)
-            }
+            State::Waiting if !running || !self.waits_for_wants(unit, runtime) => None,
+            State::Waiting if unit.main && runtime.slow => self.command_deadline(runtime),
+            State::Waiting => Some(runtime.wanted_since + WANTS_TIMEOUT),
             State::Backoff { until, .. } => self.phase_allows_start(unit).then_some(*until),
             // The process is not forked yet: a deadline would have no effect.
             State::Starting { pid: None, .. }

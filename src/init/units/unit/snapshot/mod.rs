@@ -79,6 +79,7 @@ impl Machine {
             queue,
             main_status,
             cause_status,
+            set_up_cut_short,
             killed,
             signal_was_refused: _,
             request_counts,
@@ -91,6 +92,7 @@ impl Machine {
         *queue = actions.into();
         codec.defaulted("main-status", main_status);
         codec.defaulted("cause-status", cause_status);
+        codec.defaulted("set-up-cut-short", set_up_cut_short);
         codec.defaulted("killed", killed);
         request_counts.visit(codec);
     }

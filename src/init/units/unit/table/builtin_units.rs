@@ -53,8 +53,8 @@ impl Table {
         self
     }
 
-    /// Appends the command of the command line as the unit `main`. It starts after every unit of the boot has settled, and
-    /// is never restarted. Its exit shuts the node down. An empty `argv` adds nothing.
+    /// Appends the command of the command line as the unit `main`. It starts after every unit of the boot has settled,
+    /// or at the deadline of `machine/set_up.rs`, and is never restarted. Its exit shuts the node down. An empty `argv` adds nothing.
     pub fn with_main(mut self, argv: Vec<String>) -> Table {
         if argv.is_empty() {
             return self;
