@@ -17,6 +17,8 @@ const LOG_FILES: &str = "log-files";
 /// The unit that serves the socket, feeds the listeners and keeps the private directory. This is also the command of
 /// `initctl` that it runs.
 pub const SERVER: &str = "supervisor-server";
+/// The keys of both units. Before they exit, they wait for a reader of the container's output that has paused.
+const HELPER_KEYS: &str = "log = \"inherit\"\nstop-timeout = \"70s\"\n";
 /// The keys of the server's unit if there are listeners. The server sets the container's exit status, because it knows
 /// which program's exit has made a listener end the container.
 const SERVER_RULES: &str = "supervisor = { start-time = \"0s\", start-retries = 1000, sets-status = true }\n";
@@ -224,7 +226,7 @@ impl Plan {
                 let mut exec = vec![initctl.clone(), LOG_FILES.to_owned(), directory.clone()];
                 exec.extend(self.server.copy_options());
                 exec.extend(files.into_values());
-                units.push(format!("[unit.{LOG_FILES}]\nexec = {}\nlog = \"inherit\"\n", list(&exec)));
+                units.push(format!("[unit.{LOG_FILES}]\nexec = {}\n{HELPER_KEYS}", list(&exec)));
                 helpers.push(LOG_FILES);
             }
             let has_listeners = self.programs.iter().any(|program| program.pool.is_some());
@@ -233,7 +235,7 @@ impl Plan {
             // `kill = "group"` spares a running reload, which has its own process group. If the reload ended with the
             // server, the programs would stay stopped.
             server = Some(format!(
-                "[unit.{SERVER}]\nexec = {exec}\nlog = \"inherit\"\nready = \"fd:{READY_FD}\"\nkill = \"group\"\n{rules}"
+                "[unit.{SERVER}]\nexec = {exec}\n{HELPER_KEYS}ready = \"fd:{READY_FD}\"\nkill = \"group\"\n{rules}"
             ));
             helpers.push(SERVER);
         }

@@ -28,7 +28,7 @@ pub enum Choice {
 }
 
 /// The log directory, and the set of files in it that belongs to this PID 1.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Claim {
     path: PathBuf,
     /// The suffix of their names after `.log`.

@@ -45,7 +45,7 @@ pub struct FileState {
 
 /// The log file of a unit, DIR/NAME.log, with the rotated files DIR/NAME.log.1 (the newest) to DIR/NAME.log.KEEP. If
 /// several PID 1s write into DIR, all but the first add a suffix: DIR/NAME.log-2 and so on.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct LogFile {
     /// The path without that suffix.
     base: PathBuf,

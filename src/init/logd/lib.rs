@@ -6,6 +6,9 @@
 //! A killed logd loses no line. What it had not read is still in the pipes. What it had read is in [`Stage`], memory
 //! that PID 1 keeps open. The next logd continues from there. If PID 1 replaces a running logd, it sends
 //! [`HAND_OVER`] first.
+//!
+//! One thread runs the event loop, one writes to standard output, and one watches that no pipe blocks the loop
+//! (`lock_watch.rs`).
 #![forbid(unsafe_code)]
 #![cfg_attr(not(test), deny(clippy::disallowed_macros, clippy::expect_used, clippy::unwrap_used))]
 #![cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
@@ -15,7 +18,9 @@ mod event_loop;
 pub mod file;
 mod layout;
 pub mod line;
+mod lock_watch;
 mod own_messages;
+mod relay;
 mod staging_buffer;
 mod stdout_writer;
 mod syslog;
@@ -28,6 +33,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::time::Duration;
 
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 
@@ -42,6 +48,7 @@ use sys::file::safe_directory;
 use sys::program::inherited;
 use sys::seccomp;
 use units::logs::output;
+use units::logs::reader_pause::MAX_READER_PAUSE;
 use units::logs::usage::{USAGE, help};
 
 /// The variable with which `initctl run` replaces a `--dir` that cannot be written.
@@ -55,6 +62,7 @@ struct Options {
     dir: PathBuf,
     stdout: bool,
     reader: Reader,
+    max_pause: Duration,
     stage: Option<RawFd>,
     pipes: Vec<Pipe>,
 }
@@ -142,7 +150,7 @@ pub fn run(arguments: impl Iterator<Item = OsString>) -> ExitCode {
 
     let opened = if options.stdout {
         let layout = Layout::new(sources, has_syslog_unit, output());
-        StdoutWriter::open(layout, options.reader).map(Some)
+        StdoutWriter::open(layout, options.reader, options.max_pause).map(Some)
     } else {
         Ok(None)
     };
@@ -243,8 +251,14 @@ fn help_or_version(arguments: &[OsString]) -> Option<String> {
 }
 
 fn parse(arguments: impl Iterator<Item = OsString>) -> Result<Options, String> {
-    let mut options =
-        Options { dir: PathBuf::new(), stdout: false, reader: Reader::detect(), stage: None, pipes: Vec::new() };
+    let mut options = Options {
+        dir: PathBuf::new(),
+        stdout: false,
+        reader: Reader::detect(),
+        max_pause: MAX_READER_PAUSE,
+        stage: None,
+        pipes: Vec::new(),
+    };
     let mut arguments = arguments;
 
     while let Some(argument) = arguments.next() {
@@ -256,6 +270,10 @@ fn parse(arguments: impl Iterator<Item = OsString>) -> Result<Options, String> {
             stage if stage.starts_with("--stage=") => {
                 let number = stage.strip_prefix("--stage=").and_then(parse_descriptor);
                 options.stage = Some(number.ok_or("--stage needs a descriptor")?);
+            }
+            pause if pause.starts_with("--max-pause=") => {
+                let millis = pause.strip_prefix("--max-pause=").and_then(parse_digits);
+                options.max_pause = Duration::from_millis(millis.ok_or("--max-pause needs milliseconds")?);
             }
             option if option.starts_with('-') => return Err(format!("there is no option {option}")),
             pipe => options.pipes.push(parse_pipe(pipe)?),
@@ -335,6 +353,7 @@ mod tests {
         );
         assert!(options.stdout);
         assert_eq!(options.stage, Some(9));
+        assert!(options.max_pause.as_secs() > 60, "{:?}", options.max_pause);
 
         assert!(!parse_line("--dir /x 5=init").expect("fine").stdout);
     }
@@ -350,6 +369,7 @@ mod tests {
             ("--dir /x 1=init", "1=init is not FD=NAME or FD=NAME:SIZE:KEEP"),
             ("--dir /x 5=../../etc/passwd", "5=../../etc/passwd is not FD=NAME or FD=NAME:SIZE:KEEP"),
             ("--dir /x --stage=x 5=a", "--stage needs a descriptor"),
+            ("--dir /x --max-pause=1s 5=a", "--max-pause needs milliseconds"),
             ("--dir /x 5=a:1", "5=a:1 is not FD=NAME or FD=NAME:SIZE:KEEP"),
             ("--dir /x 5=a:0:1", "5=a:0:1 is not FD=NAME or FD=NAME:SIZE:KEEP"),
             ("--dir /x 5=a:+9:1", "5=a:+9:1 is not FD=NAME or FD=NAME:SIZE:KEEP"),

@@ -14,18 +14,20 @@ use std::os::unix::fs::FileExt;
 use std::time::SystemTime;
 
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
+use nix::unistd::read;
 
 use crate::file::FileState;
 use crate::line::MAX_LINE_BYTES;
-use sys::{Errno, memory};
+use sys::{Errno, clock, memory};
+use units::logs::stage_header::{FINISHED_OFFSET, PAUSE_OFFSET};
 
 /// The number of slots. Lines of pipes without a slot may be lost if logd is killed.
 const SLOT_COUNT: u64 = 1024;
 /// The size of the header, which describes the current turn.
 const HEADER_BYTES: u64 = 4096;
 /// The size of a slot. It begins with three numbers of 8 bytes: the index of the valid buffer, and the length of the
-/// text in each buffer. The name of its pipe follows, and then two buffers for the partial line. A page takes memory
-/// only once it is written to.
+/// text in each buffer. The name of its pipe follows, the piece of its relay, and two buffers for the partial line. A
+/// page takes memory only once it is written to.
 const SLOT_BYTES: u64 = 4096 + 2 * MAX_LINE_BYTES as u64;
 /// The offset of the bytes of the turn. If the file ends here, no turn is in progress.
 const DATA_OFFSET: u64 = HEADER_BYTES + SLOT_COUNT * SLOT_BYTES;
@@ -34,6 +36,12 @@ const MAGIC: &[u8; 8] = b"logd\0\0\0\x01";
 /// The offset and the size of the name in a slot.
 const NAME_OFFSET: u64 = 64;
 const NAME_BYTES: usize = 64;
+/// The offset and the size of the piece that a relay has read, in a slot. It is padded with zeros. It lies within one
+/// page, so a kill does not interrupt a write to it.
+const PIECE_OFFSET: u64 = NAME_OFFSET + NAME_BYTES as u64;
+pub const PIECE_BYTES: usize = (BUFFERS_OFFSET - PIECE_OFFSET) as usize;
+/// The offset in the header of the number of lines that the last logd could neither show nor report.
+const MISSING_OFFSET: u64 = 24;
 /// The offset of the two buffers in a slot.
 const BUFFERS_OFFSET: u64 = 4096;
 
@@ -44,8 +52,8 @@ pub struct Stage {
 }
 
 /// Reports logd's progress to PID 1 through the times of the stage. PID 1 reads the modification time as logd's last
-/// progress; each turn sets it by its writes. The access time tells PID 1 that logd is waiting for a reader that makes
-/// progress, and must not be killed.
+/// progress; each turn sets it by its writes. The access time tells PID 1 that logd is waiting for its reader, and must
+/// not be killed.
 #[derive(Debug)]
 pub struct Heartbeat(File);
 
@@ -54,6 +62,11 @@ impl Heartbeat {
     pub fn beat(&self) {
         let now = SystemTime::now();
         drop(self.0.set_times(FileTimes::new().set_accessed(now).set_modified(now)));
+    }
+
+    /// Reports that the reader has paused, so that PID 1 lets no unit time out.
+    pub fn report_pause(&self) {
+        drop(self.0.write_all_at(&clock::boottime().to_ne_bytes(), PAUSE_OFFSET));
     }
 }
 
@@ -105,10 +118,10 @@ impl SlotTable<'_> {
         self.assign(slot, name)
     }
 
-    /// Writes `name` into `slot`, and assigns it.
+    /// Writes `name` into `slot`, clears its piece, and assigns it.
     fn assign(&mut self, slot: Slot, name: &str) -> io::Result<Option<Slot>> {
-        let mut bytes = [0; NAME_BYTES];
-        bytes.iter_mut().zip(name.bytes()).for_each(|(to, byte)| *to = byte);
+        let mut bytes = [0; NAME_BYTES + PIECE_BYTES];
+        bytes.iter_mut().zip(name.bytes().take(NAME_BYTES)).for_each(|(to, byte)| *to = byte);
         self.stage.file.write_all_at(&bytes, slot.at() + NAME_OFFSET)?;
         self.known.insert(name.to_owned(), None);
         Ok(Some(slot))
@@ -223,12 +236,55 @@ impl Stage {
     /// Moves bytes from `pipe` to this memory, and copies them to `buffer`: as many as it can hold. Returns how many
     /// there are; 0 at EOF.
     pub fn fill(&self, pipe: &impl AsRawFd, buffer: &mut [u8]) -> Result<usize, Errno> {
-        let moved = memory::splice_to_file(pipe, &self.file, DATA_OFFSET, buffer.len())?;
+        self.fill_at(DATA_OFFSET, pipe, buffer)
+    }
+
+    /// Like [`Stage::fill`], but for a relay: the bytes stay in `slot` until a turn has taken them.
+    pub fn fill_piece(&self, slot: Slot, pipe: &impl AsRawFd, buffer: &mut [u8; PIECE_BYTES]) -> Result<usize, Errno> {
+        self.fill_at(slot.at() + PIECE_OFFSET, pipe, buffer)
+    }
+
+    fn fill_at(&self, at: u64, pipe: &impl AsRawFd, buffer: &mut [u8]) -> Result<usize, Errno> {
+        let moved = memory::splice_to_file(pipe, &self.file, at, buffer.len())?;
         let Some(bytes) = buffer.get_mut(..moved) else { return Err(Errno::EOVERFLOW) };
-        self.file
-            .read_exact_at(bytes, DATA_OFFSET)
-            .map_err(|error| Errno::from_raw(error.raw_os_error().unwrap_or(0)))?;
+        self.file.read_exact_at(bytes, at).map_err(|error| Errno::from_raw(error.raw_os_error().unwrap_or(0)))?;
         Ok(moved)
+    }
+
+    /// The piece that a relay has left in `slot`. It lacks the zero bytes at its end.
+    pub fn piece(&self, slot: Slot) -> io::Result<Vec<u8>> {
+        let mut piece = self.read(slot.at() + PIECE_OFFSET, PIECE_BYTES as u64)?;
+        piece.truncate(piece.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1));
+        Ok(piece)
+    }
+
+    /// Makes the `piece` of `slot` the bytes of the turn that has begun.
+    pub fn take_piece(&self, slot: Slot, piece: &[u8]) -> io::Result<()> {
+        self.file.write_all_at(piece, DATA_OFFSET)?;
+        self.clear_piece(slot)
+    }
+
+    pub fn clear_piece(&self, slot: Slot) -> io::Result<()> {
+        self.file.write_all_at(&[0; PIECE_BYTES], slot.at() + PIECE_OFFSET)
+    }
+
+    /// Tells PID 1 that this logd is at work. It waits for the inode's lock, and so for a `fill` that has begun to move
+    /// bytes.
+    pub fn report_work(&self) -> io::Result<()> {
+        self.set(FINISHED_OFFSET, &[0])
+    }
+
+    /// Tells PID 1 that this logd has finished, and the next logd how many lines standard output lacks.
+    pub fn report_end(&self, missing_lines: u64) -> io::Result<()> {
+        self.set(MISSING_OFFSET, &[missing_lines])?;
+        self.set(FINISHED_OFFSET, &[std::process::id().into()])
+    }
+
+    /// Takes the number of lines that the last logd has passed to [`Stage::report_end`].
+    pub fn take_missing_lines(&self) -> io::Result<u64> {
+        let [lines] = self.numbers(MISSING_OFFSET)?;
+        self.set(MISSING_OFFSET, &[0])?;
+        Ok(lines)
     }
 
     /// Stores a newline here and in `buffer`, as if it had been read. Returns its length.
@@ -283,6 +339,16 @@ impl Stage {
         let mut bytes = vec![0; usize::try_from(length).unwrap_or(0).min(MAX_LINE_BYTES)];
         self.file.read_exact_at(&mut bytes, at)?;
         Ok(bytes)
+    }
+}
+
+/// The outcome of a fill, or else of a direct read of `pipe`. If the stage is out of memory, or splice is refused, lines
+/// that may be lost are better than none.
+pub(super) fn or_read(filled: Option<Result<usize, Errno>>, pipe: &OwnedFd, buffer: &mut [u8]) -> Result<usize, Errno> {
+    match filled {
+        None | Some(Err(Errno::ENOMEM | Errno::ENOSPC | Errno::EFBIG)) => read(pipe, buffer),
+        Some(Err(Errno::EINVAL | Errno::ENOSYS | Errno::EPERM | Errno::EACCES)) => read(pipe, buffer),
+        Some(outcome) => outcome,
     }
 }
 

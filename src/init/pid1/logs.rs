@@ -6,8 +6,10 @@ use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use nix::sys::stat::fstat;
+use nix::sys::uio::pread;
 
 use crate::common::{fd_limit, logger};
+use base::Time;
 use sys::program::own_limits;
 use sys::socket::dev_log;
 use sys::spawn::log_pipe::LogPipe;
@@ -15,7 +17,7 @@ use sys::{Errno, Wait, descriptor, memory, process};
 use units::logs::line::PROCESS_MARKER;
 use units::logs::output::INIT as OWN_LOG_NAME;
 use units::logs::process_notice::ProcessNotice;
-use units::logs::syslog;
+use units::logs::{stage_header, syslog};
 use units::unit::snapshot::codec::record;
 use units::unit::{IdMap, Log, Role, Table, Unit, UnitId};
 
@@ -351,8 +353,29 @@ impl LogPipes {
             .is_ok_and(|heartbeat| is_within(Duration::from_secs(heartbeat), HEARTBEAT_TIMEOUT))
     }
 
+    /// The last time at which the reader of our output may have held up `unit`. A reader that pauses holds up all units,
+    /// because one that does not print may wait for one that does.
+    pub fn held_at(&self, unit: UnitId, now: Time) -> Option<Time> {
+        if self.is_held_back(unit) {
+            return Some(now);
+        }
+        self.stage_number(stage_header::PAUSE_OFFSET).map(Time::from_nanos)
+    }
+
+    /// Whether the `logd` with this pid has finished its work.
+    pub fn has_finished(&self, pid: i32) -> bool {
+        self.stage_number(stage_header::FINISHED_OFFSET) == Some(pid.unsigned_abs().into())
+    }
+
+    /// A number in the header of the stage, if it is set.
+    fn stage_number(&self, offset: u64) -> Option<u64> {
+        let mut bytes = [0; 8];
+        pread(self.stage.as_ref()?, &mut bytes, offset.try_into().ok()?).ok()?;
+        Some(u64::from_ne_bytes(bytes)).filter(|number| *number != 0)
+    }
+
     /// Whether the processes of `unit` cannot write, because the reader of our output is slower than they are.
-    pub fn is_held_back(&self, unit: UnitId) -> bool {
+    fn is_held_back(&self, unit: UnitId) -> bool {
         let pipe = self.pipes.iter().find(|pipe| pipe.owner == Owner::Unit(unit));
         let Some(write) = pipe.and_then(|pipe| pipe.write.as_ref()) else { return false };
 

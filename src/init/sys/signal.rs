@@ -265,6 +265,20 @@ fn kill(target: i32, signal: i32) -> Result<(), Errno> {
     crate::errno::retry(|| check(unsafe { libc::kill(target, signal) }.into())).map(drop)
 }
 
+/// Sends `signal` to a thread of this process, with a handler that does nothing. The system call in which the thread
+/// waits is not restarted.
+pub fn interrupt_thread(thread: i32, signal: i32) -> Result<(), Errno> {
+    extern "C" fn do_nothing(_: libc::c_int) {}
+
+    // SAFETY: all-zero is a sigaction without flags or a mask, and the handler is async-signal-safe.
+    unsafe {
+        let mut action: libc::sigaction = std::mem::zeroed();
+        action.sa_sigaction = do_nothing as extern "C" fn(libc::c_int) as libc::sighandler_t;
+        check(libc::sigaction(signal, &raw const action, std::ptr::null_mut()).into())?;
+        check(libc::syscall(libc::SYS_tgkill, libc::getpid(), thread, signal)).map(drop)
+    }
+}
+
 /// Sends `signal` with `value` to the process `pid`. Returns `EINVAL` if `pid` is not positive, and `EAGAIN` if the
 /// receiver's queue is full.
 pub fn queue(pid: i32, signal: i32, value: i32) -> Result<(), Errno> {

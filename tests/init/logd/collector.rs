@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::{LogDirectory, Logd, read_in_background, wait_until};
+use super::{IMPATIENT, LogDirectory, Logd, read_in_background, wait_until};
 
 /// Runs logd with `CLUSTEROS_LOG=output` on pipes that contain these texts. Returns its stdout and its stderr.
 #[track_caller]
@@ -82,9 +82,9 @@ fn a_partial_line_of_a_bare_unit_does_not_time_out() {
 
 /// Writes 1,500 lines of 1000 bytes, which overflow logd's queue. Reads logd's output at 500 bytes a second, until the
 /// writer has finished or `limit` has passed, and then reads the rest at full speed. At the slow rate, logd's writes to
-/// the pipe block. Returns the number of lines that were shown, and the longest pause of the reader.
+/// the pipe block. Returns the number of lines that were shown.
 #[track_caller]
-fn burst_to_a_slow_reader(test: &str, options: &[&str], limit: Duration) -> (usize, Duration) {
+fn burst_to_a_slow_reader(test: &str, options: &[&str], limit: Duration) -> usize {
     let directory = LogDirectory::new(test);
     let (reader, mut writer) = pipe().expect("a pipe");
     let mut command = Command::new(super::program());
@@ -97,8 +97,6 @@ fn burst_to_a_slow_reader(test: &str, options: &[&str], limit: Duration) -> (usi
     let writing = thread::spawn(move || (0..1500).for_each(|_| writer.write_all(line.as_bytes()).expect("written")));
 
     let mut shown = Vec::new();
-    let mut last_read = began;
-    let mut longest_pause = Duration::ZERO;
     loop {
         let is_slow = !writing.is_finished() && began.elapsed() < limit;
         if is_slow {
@@ -109,19 +107,16 @@ fn burst_to_a_slow_reader(test: &str, options: &[&str], limit: Duration) -> (usi
         if bytes_read == 0 {
             break;
         }
-        longest_pause = longest_pause.max(last_read.elapsed());
-        last_read = Instant::now();
     }
 
     assert_eq!(logd.wait_for_exit().code(), Some(0));
-    (String::from_utf8_lossy(&shown).lines().filter(|line| line.starts_with("a    | x")).count(), longest_pause)
+    String::from_utf8_lossy(&shown).lines().filter(|line| line.starts_with("a    | x")).count()
 }
 
 #[test]
 fn a_slow_reader_gets_every_line() {
-    let (lines, pause) = burst_to_a_slow_reader("slow", &[], Duration::from_secs(3));
-    // A busy host may pause the reader for 900 ms. Then logd treats the reader as stuck, and drops lines.
-    assert!(lines == 1500 || pause.as_millis() >= 900, "{lines} lines");
+    // The reader is slow for longer than logd would wait for one that takes nothing.
+    assert_eq!(burst_to_a_slow_reader("slow", &["--max-pause=2500"], Duration::from_secs(3)), 1500);
 }
 
 #[test]
@@ -147,7 +142,7 @@ fn after_a_shutdown_the_files_do_not_wait_for_a_slow_reader() {
 
 #[test]
 fn a_slow_console_holds_up_no_unit() {
-    let (lines, _) = burst_to_a_slow_reader("console", &["--console"], kit::EVENTUALLY);
+    let lines = burst_to_a_slow_reader("console", &["--console"], kit::EVENTUALLY);
     assert!(lines < 1500, "{lines}");
 }
 
@@ -190,8 +185,9 @@ fn without_files_a_burst_waits_for_a_late_console() {
 
 #[test]
 fn without_files_a_stuck_reader_stops_no_unit_and_lost_lines_are_called_lost() {
-    let shown =
-        burst_without_files("lost", &[], 4000, |_, writing| wait_until("all is written", || writing.is_finished()));
+    let shown = burst_without_files("lost", &[IMPATIENT], 4000, |_, writing| {
+        wait_until("all is written", || writing.is_finished())
+    });
     let missing = 4000 - shown.lines().filter(|line| line.starts_with("a    | x")).count();
     // Each warning begins with its number of lost lines. Together they must account for all missing lines.
     let reports = shown.lines().filter_map(|line| line.strip_prefix("logd | warning: unable to show "));

@@ -2,6 +2,7 @@
 
 mod collector;
 mod killed;
+mod locked_pipe;
 
 use std::fs::{self, File};
 use std::io::{PipeReader, PipeWriter, Read, Write, pipe};
@@ -11,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::mpsc;
 use std::thread;
-use std::time::Instant;
+use std::time::Duration;
 
 use nix::fcntl::{FcntlArg, FdFlag, fcntl};
 use nix::mount::{MsFlags, mount};
@@ -25,6 +26,9 @@ fn program() -> PathBuf {
     let init = std::env::var_os("RELEASED").unwrap_or_else(|| env!("CARGO_BIN_EXE_logd").into());
     Path::new(&init).with_file_name("logd")
 }
+
+/// Makes logd give up on its reader after less than a second, and not after a minute.
+const IMPATIENT: &str = "--max-pause=900";
 
 /// A directory for log files, which is removed at the end of the test.
 struct LogDirectory(TempDir);
@@ -63,6 +67,13 @@ impl Logd {
     /// Starts logd on these pipes.
     fn start(dir: &Path, stdout: Stdio, pipes: &[(&PipeReader, &str)]) -> Logd {
         Logd::start_with(dir, stdout, pipes, None)
+    }
+
+    /// Starts logd on these pipes, with [`IMPATIENT`].
+    fn start_impatient(dir: &Path, stdout: Stdio, pipes: &[(&PipeReader, &str)], stage: Option<&OwnedFd>) -> Logd {
+        let mut command = Command::new(program());
+        command.arg(IMPATIENT);
+        Logd::start_by(command, dir, stdout, pipes, stage)
     }
 
     /// Starts logd on these pipes. `stage` is shared memory that survives it.
@@ -141,7 +152,7 @@ fn has_unread_data(pipe: &impl AsFd) -> bool {
 }
 
 /// Writes up to `limit` copies of `text` without blocking. Returns the number of complete ones.
-fn fill(writer: &PipeWriter, text: &[u8], limit: usize) -> usize {
+fn fill(writer: &impl AsFd, text: &[u8], limit: usize) -> usize {
     let flags = nix::fcntl::OFlag::from_bits_retain(fcntl(writer, FcntlArg::F_GETFL).expect("flags"));
     fcntl(writer, FcntlArg::F_SETFL(flags | nix::fcntl::OFlag::O_NONBLOCK)).expect("set");
     (0..limit).take_while(|_| nix::unistd::write(writer, text).is_ok_and(|count| count == text.len())).count()
@@ -224,7 +235,7 @@ fn a_stuck_stdout_blocks_no_unit_and_its_dropped_lines_are_reported() {
     let (from_a, mut a) = pipe().expect("a pipe");
     let (from_b, mut b) = pipe().expect("a pipe");
     let (mut stuck, out) = pipe().expect("a pipe");
-    let mut logd = Logd::start(directory.0.path(), out.into(), &[(&from_a, "a"), (&from_b, "quiet")]);
+    let mut logd = Logd::start_impatient(directory.0.path(), out.into(), &[(&from_a, "a"), (&from_b, "quiet")], None);
 
     // Five times the capacity of the queue and the pipe. If logd stopped reading, this loop would block for ever.
     let line = format!("{}\n", "x".repeat(999));
@@ -262,9 +273,10 @@ fn a_stuck_stdout_blocks_no_unit_and_its_dropped_lines_are_reported() {
 fn a_standard_output_that_stays_stuck_does_not_keep_it_from_ending() {
     let directory = LogDirectory::new("stays-stuck");
     let (pipe, writer) = pipe().expect("a pipe");
-    let (_never_read, out) = std::io::pipe().expect("a pipe");
+    // logd would enlarge a pipe.
+    let (_never_read, out) = std::os::unix::net::UnixStream::pair().expect("a pair");
     fill(&out, &[b'x'; 4096], 1000);
-    let mut logd = Logd::start(directory.0.path(), out.into(), &[(&pipe, "a")]);
+    let mut logd = Logd::start_impatient(directory.0.path(), OwnedFd::from(out).into(), &[(&pipe, "a")], None);
     assert_eq!(fill(&writer, b"one\n", 1), 1);
     drop(writer);
     assert_eq!(logd.wait_for_exit().code(), Some(0));
@@ -276,7 +288,7 @@ fn a_standard_output_that_stays_stuck_does_not_keep_it_from_ending() {
 fn the_lines_that_a_stuck_reader_misses_at_the_exit_are_counted() {
     let directory = LogDirectory::new("counted");
     let (reader, mut writer) = pipe().expect("a pipe");
-    let mut logd = Logd::start(directory.0.path(), Stdio::piped(), &[(&reader, "a")]);
+    let mut logd = Logd::start_impatient(directory.0.path(), Stdio::piped(), &[(&reader, "a")], None);
     let line = format!("{}\n", "x".repeat(499));
     for _ in 0..4000 {
         writer.write_all(line.as_bytes()).expect("written");
@@ -286,7 +298,10 @@ fn the_lines_that_a_stuck_reader_misses_at_the_exit_are_counted() {
 
     let mut shown = String::new();
     logd.0.stdout.take().expect("piped").read_to_string(&mut shown).expect("read");
-    let warning = format!("unable to show the last {} lines: ", 4000 - shown.lines().count());
+    let missing = 4000 - shown.matches("a    | x").count();
+    let last = shown.lines().last().unwrap_or_default();
+    assert!(last.starts_with(&format!("logd | warning: unable to show {missing} lines of a: ")), "{last}");
+    let warning = format!("unable to show the last {missing} lines: ");
     assert!(directory.text("logd.log").contains(&warning), "{warning}{}", directory.text("logd.log"));
 }
 
@@ -301,22 +316,20 @@ fn a_logd_that_hands_over_has_shown_what_it_read() {
     let mut first = start_logd(&out);
 
     // The data overflows the pipe of standard output, but fits into the queue.
-    for _ in 0..1200 {
+    for _ in 0..200 {
         writer.write_all(line.as_bytes()).expect("written");
     }
-    wait_until("it has read", || directory.text("a.log").lines().count() == 1200);
+    wait_until("it has read", || directory.text("a.log").lines().count() == 200);
 
-    let handover_began = Instant::now();
     kill(first.pid(), Signal::SIGUSR1).expect("sent");
     let reading = thread::spawn(move || {
+        // The reader pauses.
+        thread::sleep(Duration::from_secs(2));
         let mut text = String::new();
         shown.read_to_string(&mut text).map(|_| text)
     });
 
     assert_eq!(first.wait_for_exit().code(), Some(0));
-    // logd gives up on a reader that makes no progress for 900 ms, which a busy host may cause.
-    let gave_up =
-        handover_began.elapsed().as_millis() >= 900 && directory.text("logd.log").contains("unable to show the last ");
 
     writer.write_all(b"more\n").expect("written");
     let mut second = start_logd(&out);
@@ -324,14 +337,9 @@ fn a_logd_that_hands_over_has_shown_what_it_read() {
 
     assert_eq!(second.wait_for_exit().code(), Some(0));
     let shown = reading.join().expect("joined").expect("read");
-    assert!(
-        gave_up || shown.lines().count() == 1201,
-        "{} lines: {}",
-        shown.lines().count(),
-        directory.text("logd.log")
-    );
+    assert_eq!(shown.lines().count(), 201, "{}", directory.text("logd.log"));
     assert!(shown.ends_with("a    | more\n"), "{shown}");
-    assert_eq!(directory.text("a.log").lines().count(), 1201);
+    assert_eq!(directory.text("a.log").lines().count(), 201);
 }
 
 #[test]
@@ -340,12 +348,18 @@ fn logd_hands_over_although_its_output_is_not_read() {
     let (reader, mut writer) = pipe().expect("a pipe");
     let (_never_read, out) = pipe().expect("a pipe");
     fill(&out, &[b'x'; 4096], 1000);
-    let mut logd = Logd::start(directory.0.path(), out.into(), &[(&reader, "a")]);
+    let stage = clusteros_init::sys::memory::file(c"logd").expect("memory");
+    let mut logd = Logd::start_impatient(directory.0.path(), out.into(), &[(&reader, "a")], Some(&stage));
     writer.write_all(b"one\n").expect("written");
     wait_until("the first line", || directory.lines("a.log") == ["one"]);
     kill(logd.pid(), Signal::SIGUSR1).expect("sent");
     assert_eq!(logd.wait_for_exit().code(), Some(0));
     kit::assert_contains(directory.text("logd.log"), "unable to show the last line: ");
+
+    let mut next = Logd::start_with(directory.0.path(), Stdio::piped(), &[(&reader, "a")], Some(&stage));
+    drop(writer);
+    let shown = read_in_background(next.0.stdout.take().expect("piped")).recv_timeout(kit::EVENTUALLY).expect("read");
+    assert_eq!(shown, "logd | warning: unable to show 1 line before logd restarted: standard output was stuck\n");
 }
 
 #[test]
@@ -505,7 +519,7 @@ fn a_wrong_command_line_is_64_and_a_wrong_descriptor_is_no_reason_to_stop() {
     let text = String::from_utf8_lossy(&output.stderr).into_owned();
     assert_eq!(
         text,
-        "logd: error: unable to start: there is no pipe to read; usage: logd --dir DIR [--stdout] [--console] [--stage=FD] FD=NAME[:SIZE:KEEP[:bare]] ...\n"
+        "logd: error: unable to start: there is no pipe to read; usage: logd --dir DIR [--stdout] [--console] [--max-pause=MS] [--stage=FD] FD=NAME[:SIZE:KEEP[:bare]] ...\n"
     );
 
     let directory = LogDirectory::new("descriptor");

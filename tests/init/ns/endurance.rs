@@ -5,7 +5,6 @@
 //!
 //! Tags: host, loop, guest-slow
 
-use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use kit::need;
@@ -45,10 +44,11 @@ fn an_idle_pid_1_never_wakes_up() {
 }
 
 #[test]
-fn a_stuck_stdout_stalls_nothing() {
+fn a_stuck_stdout_does_not_stall_pid_1() {
     need!(kit::no_namespaces());
     let table = "[unit.loud]\nexec = [\"sh\", \"-c\", \"yes | head -c 500000; echo over > @/over; exec sleep 1000\"]\n";
-    let mut node = Plan::new("stuck").table(table).output(Stdio::piped()).start();
+    let (reader, writer) = std::io::pipe().expect("a pipe");
+    let mut node = Plan::new("stuck").table(table).output(writer.into()).start();
     node.wait_state("loud", "up");
 
     for _ in 0..50 {
@@ -59,6 +59,9 @@ fn a_stuck_stdout_stalls_nothing() {
 
     node.signal(libc::SIGUSR1);
     node.wait_state("loud", "up");
+
+    // A reader that has closed the pipe is not waited for.
+    drop(reader);
     node.wait_for("over", "over");
 
     node.signal(libc::SIGTERM);

@@ -612,6 +612,39 @@ fn nodes_that_share_a_log_directory_keep_their_own_lines() {
 }
 
 #[test]
+fn a_unit_that_waits_in_splice_blocks_neither_logd_nor_its_restart() {
+    need!(kit::no_namespaces());
+    // logd is stopped meanwhile, so the line is unread when splice(2) takes the lock of the pipe.
+    let script = format!(
+        "socketpair(A, B, 1, 1, 0); syswrite(STDOUT, qq(unread\\n)); syscall({}, fileno(A), 0, 1, 0, 4096, 0)",
+        libc::SYS_splice
+    );
+    let table = format!("[unit.relay]\nexec = ['perl', '-e', '{script}']\nenabled = false\n");
+    let mut node = Plan::new("spliced").table(&table).start();
+    let pid = node.pid.to_string();
+    let logd = node.running("logd");
+    wait_until("logd has its threads", SOON, || kit::fact(logd, "Threads") == "3");
+    kit::kill(logd, libc::SIGSTOP);
+    assert_eq!(initctl(&["start", "relay", "--pid", &pid]).0, Some(0));
+    let relay = node.running_as("relay", "perl");
+    let call = || std::fs::read_to_string(format!("/proc/{relay}/syscall")).unwrap_or_default();
+    wait_until("the pipe is locked", SOON, || call().starts_with(&format!("{} ", libc::SYS_splice)));
+    kit::kill(logd, libc::SIGCONT);
+    node.wait_for("out", "relay is up");
+    wait_until("a new thread reads", SOON, || kit::fact(logd, "Threads") == "4");
+
+    // A new unit needs a new logd.
+    let more = "[unit.more]\nexec = ['sh', '-c', 'echo hello; exec sleep 1000']\n";
+    std::fs::write(node.dir.join("units.toml"), table + more).expect("the table");
+    node.signal(libc::SIGHUP);
+    node.wait_for("out", "| hello");
+
+    node.signal(libc::SIGTERM);
+    assert_eq!(node.end(), 0);
+    assert_eq!(node.read("out").matches("| unread").count(), 1);
+}
+
+#[test]
 fn a_locked_log_pipe_does_not_block_pid_1() {
     need!(kit::no_namespaces());
     let table =

@@ -1,6 +1,7 @@
-//! Tests probes while the reader of the container's output is slower than the units.
+//! Tests timeouts while the reader of the container's output is slower than the units, or pauses.
 
 use std::io::{PipeReader, Read, pipe};
+use std::thread::JoinHandle;
 use std::time::Duration;
 
 use kit::{Plan, SOON, need, wait_until};
@@ -32,4 +33,70 @@ fn only_a_probe_that_can_write_times_out() {
     for unit in ["healthy", "starting"] {
         assert!(node.unit(unit).contains("\"restarts\":0"), "{}", node.unit(unit));
     }
+}
+
+/// Prints 10,000 lines, which is more than the pipes and logd's queue hold.
+const BURST: &str = "seq -f 'line %094.0f' 10000";
+
+/// Reads nothing for four seconds, and then everything. Returns the number of lines of a [`BURST`].
+fn pause_and_count(mut output: PipeReader) -> JoinHandle<usize> {
+    std::thread::spawn(move || {
+        std::thread::sleep(Duration::from_secs(4));
+        let mut shown = String::new();
+        output.read_to_string(&mut shown).expect("read");
+        shown.matches(" | line 0").count()
+    })
+}
+
+#[test]
+fn no_unit_fails_while_the_reader_pauses() {
+    need!(kit::no_namespaces());
+    // `client` and `watched` print nothing, but depend on `setup`, which is blocked.
+    let table = format!(
+        r#"[unit.setup]
+        type = "oneshot"
+        exec = ["sh", "-c", "{BURST}; touch @/printed"]
+        start-timeout = "3s"
+        [unit.client]
+        exec = ["sleep", "1000"]
+        health = {{ probe = ["test", "-e", "@/printed"], every = "2s", timeout = "3s", fails = 1 }}
+        [unit.watched]
+        exec = ["sleep", "1000"]
+        watchdog = "3s"
+        "#
+    );
+    let (reader, writer) = pipe().expect("a pipe");
+    let mut node = Plan::new("paused").table(&table).output(writer.into()).start();
+    node.wait_state("watched", "up");
+    let reading = pause_and_count(reader);
+
+    node.wait_state("setup", "done");
+    for unit in ["setup", "client", "watched"] {
+        assert!(node.unit(unit).contains("\"restarts\":0"), "{}", node.unit(unit));
+    }
+    wait_until("the watchdog runs again", SOON, || node.unit("watched").contains("\"restarts\":1"));
+
+    node.signal(libc::SIGTERM);
+    node.end();
+    assert_eq!(reading.join().expect("joined"), 10_000);
+}
+
+#[test]
+fn a_pause_during_a_shutdown_loses_no_line() {
+    need!(kit::no_namespaces());
+    let table = format!(
+        r#"[unit.db]
+        exec = ["sh", "-c", "stop() {{ {BURST}; exit; }}; trap stop TERM; echo up > @/up; sleep 1000 & wait"]
+        stop-timeout = "3s"
+        kill = "main"
+        "#
+    );
+    let (reader, writer) = pipe().expect("a pipe");
+    let mut node = Plan::new("paused-stop").table(&table).output(writer.into()).start();
+    node.wait_for("up", "up");
+
+    node.signal(libc::SIGTERM);
+    let reading = pause_and_count(reader);
+    assert_eq!(node.end(), 0);
+    assert_eq!(reading.join().expect("joined"), 10_000);
 }

@@ -254,7 +254,42 @@ END
     seq -f %080g 50000 | cmp - out
 }
 
-# The automatic log of `noisy` is copied to stderr. At first nobody reads stderr, and later a reader begins.
+# `relay` waits in splice(2), and so holds the lock of its FIFO, in which a line is unread.
+locked_fifo() {
+    cat >relay.py <<'END'
+import os, socket
+ours, theirs = socket.socketpair()
+os.write(1, b"unread\n")
+print(os.getpid(), file=open("pid", "w"), flush=True)
+os.splice(ours.fileno(), 1, 4096)
+END
+    cat >s.conf <<'END'
+[DEFAULT]
+startsecs=0
+autostart=false
+stdout_logfile=%(program_name)s.log
+[program:relay]
+command=python3 relay.py
+[program:other]
+command=seq 50000
+END
+    supervisord -c s.conf
+    within "$generous" test -e other.log
+    local copier
+    copier=$(pgrep -f 'initctl log-file[s]')
+    kill -STOP "$copier"
+    supervisorctl start relay
+    await_line pid .
+    await_line "/proc/$(<pid)/stat" ') S'
+    kill -CONT "$copier"
+
+    supervisorctl start other
+    await_line other.log '^50000'
+    supervisorctl stop relay
+    await_line relay.log '^unread'
+}
+
+# The automatic log of `noisy` is copied to stderr. Its reader pauses at first, which holds up no other program.
 unread_stderr() {
     cat >s.conf <<'END'
 [DEFAULT]
@@ -269,18 +304,15 @@ stdout_logfile=other
 END
     mkfifo errors
     supervisord -n -s -c s.conf >out 2<>errors &
-    await_state noisy EXITED
+    await_state noisy RUNNING
     supervisorctl start other
     await_line other '^50000'
     seq 50000 | cmp - other
-    within 30 output_matches 020000 supervisorctl tail noisy stderr
 
     cat errors >>copy &
-    await_line copy 'stderr was not read'
-    : >copy
-    supervisorctl start noisy
     await_line copy 020000
     seq -f %060g 20000 | cmp - copy
+    output_matches 020000 supervisorctl tail noisy stderr
 }
 
 # Replaces /dev by one that has only /dev/null, and so no /dev/log.
@@ -1068,7 +1100,7 @@ case ${1:-} in
     if "${isolated[@]}" true 2>/dev/null; then
         check session same_session session
         for name in any_uid fatal restarts rotation reload output debug_log surroundings instances stops listener socket \
-            copies pid_proxy exit_status hangup unread_stderr copied_fifo large_logs rotated_tail \
+            copies pid_proxy exit_status hangup unread_stderr locked_fifo copied_fifo large_logs rotated_tail \
             long_call costly_calls crash_during_reload full_output other_names reload_by_a_program crontab_and_procfile \
             own_lines emptied_directory emptied_at_the_start similar_directory full_directory leftovers \
             few_capabilities prompt_calls given_away_before given_away_later made_readable replaced_table odd_scripts \

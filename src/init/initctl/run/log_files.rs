@@ -7,10 +7,12 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, Permissions};
-use std::io::{self, Read, Write};
+use std::io::{self, Write};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
 
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::sys::signal::{SigSet, Signal};
@@ -18,6 +20,7 @@ use nix::sys::signalfd::SignalFd;
 use nix::sys::stat::Mode;
 use nix::unistd::mkfifo;
 
+use super::fifo_reader::FifoReader;
 use super::private_directory::{self, DamageWatch};
 use super::stream_copy::{StreamCopy, warn_without_waiting};
 use super::syslog;
@@ -33,6 +36,11 @@ use sys::{Errno, Wait};
 
 /// The capacity of a pipe, so that one read empties it.
 const BUFFER_BYTES: usize = 64 << 10;
+
+/// At the stop, how long each of the last rounds waits for a relay.
+const RELAY_TIMEOUT: Duration = Duration::from_millis(100);
+/// The number of these rounds: for the relay's buffer, for the FIFO, and one to spare.
+const RELAY_ROUNDS: usize = 3;
 
 /// A program of any user may open /dev/stdout. The directory keeps others out.
 const FIFO_MODE: u32 = 0o666;
@@ -73,7 +81,7 @@ fn copy_until_stopped(LogFilesArgs { directory, files, copy, show }: LogFilesArg
         let name = path.file_name().unwrap_or_default();
         let paths: Vec<_> = private_paths(Path::new(&directory)).map(|parent| parent.join(name)).collect();
         let readers = removed_outputs.iter().filter(|(former, _)| paths.contains(former));
-        let readers = readers.filter_map(|(_, link)| open_reader(link).ok()).collect();
+        let readers = readers.filter_map(|(_, link)| open_reader(link).ok()).map(Arc::new).collect();
         let mut fifo = Fifo { path, readers, writer: None };
         let writer = Writer::new(log);
         fifo.open(&private)?;
@@ -87,6 +95,8 @@ fn copy_until_stopped(LogFilesArgs { directory, files, copy, show }: LogFilesArg
     let is_automatic = |writer: &Writer| parent(&writer.log.path) == directory;
 
     let mut buffer = vec![0; BUFFER_BYTES];
+    let mut fifo_reader = FifoReader::default();
+    let mut last_rounds = 0;
     loop {
         let mut wait = Wait::default();
         wait.add(stop.as_raw_fd());
@@ -105,7 +115,7 @@ fn copy_until_stopped(LogFilesArgs { directory, files, copy, show }: LogFilesArg
                 if !is_ready {
                     return true;
                 }
-                let Ok(length) = reader.read(&mut buffer) else { return true };
+                let Ok(length) = fifo_reader.read(reader, &mut buffer) else { return true };
                 let bytes = &buffer[..length];
                 let is_written = writer.write(bytes);
 
@@ -128,7 +138,10 @@ fn copy_until_stopped(LogFilesArgs { directory, files, copy, show }: LogFilesArg
 
         damage.repair(&wait, |private| streams.iter_mut().try_for_each(|(fifo, _)| fifo.open(private)));
         stderr.flush();
-        if is_stopping {
+        if is_stopping && fifo_reader.has_relay() && last_rounds < RELAY_ROUNDS {
+            last_rounds += 1;
+            Wait::default().sleep(Some(RELAY_TIMEOUT))?;
+        } else if is_stopping {
             return Ok(stderr.finish()?);
         }
     }
@@ -162,7 +175,7 @@ struct Fifo {
     path: PathBuf,
     /// The read ends of the deleted FIFOs that programs still write to. The last element is the read end of the present
     /// FIFO.
-    readers: Vec<File>,
+    readers: Vec<Arc<File>>,
     /// Keeps the present FIFO from reaching its end.
     writer: Option<File>,
 }
@@ -178,7 +191,7 @@ impl Fifo {
 
         let reader = open_reader(&path)?;
         self.writer = Some(File::options().write(true).custom_flags(libc::O_NONBLOCK).open(&path)?);
-        self.readers.push(reader);
+        self.readers.push(Arc::new(reader));
         Ok(())
     }
 }

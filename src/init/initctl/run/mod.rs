@@ -10,6 +10,7 @@
 mod account;
 mod actions;
 mod exit_status;
+mod fifo_reader;
 mod http;
 mod journal;
 pub(crate) mod launch;

@@ -9,9 +9,8 @@ use nix::errno::Errno;
 use base::text::printable;
 use sys::Wait;
 use sys::descriptor::SharedFileKind;
+use units::logs::reader_pause::MAX_READER_PAUSE;
 
-/// How long programs wait for a reader that takes nothing, and how long the exit waits for the rest.
-const STALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// With this much unwritten, programs wait or lines are left out.
 const MAX_PENDING_BYTES: usize = 64 << 10;
 
@@ -24,7 +23,7 @@ fn warning(text: &str) -> String {
     format!("initctl: warning: {}\n", printable(text))
 }
 
-/// The copy of a log on stdout or stderr. A slow reader gets all of it.
+/// The copy of a log on stdout or stderr. A reader that is slow or pauses gets all of it.
 pub(super) struct StreamCopy {
     fd: RawFd,
     /// The command that shows what was left out.
@@ -33,7 +32,7 @@ pub(super) struct StreamCopy {
     pending: Vec<u8>,
     /// When the reader has last taken bytes, or had none to take.
     last_progress: Instant,
-    /// The bytes after `pending` that were left out.
+    /// The lines after `pending` that were left out.
     omitted: usize,
 }
 
@@ -49,7 +48,7 @@ impl StreamCopy {
             return None;
         }
 
-        STALL_TIMEOUT.checked_sub(self.last_progress.elapsed())
+        MAX_READER_PAUSE.checked_sub(self.last_progress.elapsed())
     }
 
     /// Queues `bytes`, unless the reader has stalled.
@@ -61,7 +60,7 @@ impl StreamCopy {
         if self.pending.len() < MAX_PENDING_BYTES || self.pause().is_some() {
             self.pending.extend_from_slice(bytes);
         } else {
-            self.omitted = self.omitted.saturating_add(bytes.len());
+            self.omitted = self.omitted.saturating_add(bytes.iter().filter(|byte| **byte == b'\n').count());
         }
     }
 
@@ -91,7 +90,7 @@ impl StreamCopy {
 
             if self.omitted > 0 {
                 let stream = if self.fd == libc::STDERR_FILENO { "stderr" } else { "stdout" };
-                let text = format!("{stream} was not read, and lacks {} bytes here; see {}", self.omitted, self.remedy);
+                let text = format!("{stream} was not read, and lacks {} lines here; see {}", self.omitted, self.remedy);
                 self.pending.extend_from_slice(format!("\n{}", warning(&text)).as_bytes());
                 self.omitted = 0;
             }
@@ -100,7 +99,7 @@ impl StreamCopy {
 
     /// Writes the rest, for a limited time.
     pub fn finish(&mut self) -> Result<(), Errno> {
-        let deadline = self.last_progress + STALL_TIMEOUT;
+        let deadline = self.last_progress + MAX_READER_PAUSE;
         while !self.pending.is_empty()
             && let Some(left) = deadline.checked_duration_since(Instant::now())
         {
@@ -110,5 +109,39 @@ impl StreamCopy {
             self.flush();
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Read, pipe};
+    use std::os::fd::AsRawFd;
+
+    use super::*;
+
+    #[test]
+    fn lines_are_left_out_and_counted_only_after_more_than_a_minute() {
+        let (mut reader, writer) = pipe().unwrap();
+        let mut copy = StreamCopy::new(writer.as_raw_fd(), "tail");
+        while copy.pause().is_none() {
+            copy.push(&b"line\n".repeat(1000));
+            copy.flush();
+        }
+        assert!(copy.pause().unwrap().as_secs() >= 60, "{:?}", copy.pause());
+
+        copy.last_progress -= MAX_READER_PAUSE;
+        assert_eq!(copy.pause(), None);
+        copy.push(b"one\ntwo\n");
+
+        let reading = std::thread::spawn(move || {
+            let mut text = String::new();
+            reader.read_to_string(&mut text).map(|_| text)
+        });
+        while !copy.is_flushed() {
+            copy.flush();
+        }
+        drop(writer);
+        let text = reading.join().unwrap().unwrap();
+        assert!(text.ends_with("line\n\ninitctl: warning: stdout was not read, and lacks 2 lines here; see tail\n"));
     }
 }

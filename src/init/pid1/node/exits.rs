@@ -2,6 +2,7 @@
 //! the child.
 
 use std::os::fd::OwnedFd;
+use std::time::Duration;
 
 use nix::libc;
 
@@ -16,6 +17,8 @@ use units::unit::{Event, ExitReason, Pid, Role, UnitId};
 
 /// The maximum number of children reaped in one turn, before signals are read again.
 const MAX_EXITS_PER_TURN: usize = 512;
+/// How often PID 1 checks whether a `logd` that has not exited after its stop signal has finished.
+pub(super) const LOGD_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A child whose exit was handled, and which is not removed from the tables yet.
 struct ExitedChild {
@@ -56,6 +59,7 @@ impl Node {
             self.forget_child(child);
         }
 
+        self.abandon_finished_logd();
         if self.run_pending_searches() {
             self.save_snapshot();
         }
@@ -73,6 +77,21 @@ impl Node {
             let left = self.children.sweep(&self.machine, signal, self.state.dying);
             self.dispatch(Event::Swept { left });
         }
+    }
+
+    /// Treats a `logd` that has finished as if it had exited. One of its threads may wait for the lock of a pipe, for as
+    /// long as a unit waits in splice(2). The process is then reaped like an orphan.
+    fn abandon_finished_logd(&mut self) {
+        let Some((Pid(pid), since)) = self.machine.stopping_logd() else { return };
+        if time() < since + LOGD_CHECK_INTERVAL || !self.logs.has_finished(pid) {
+            return;
+        }
+
+        // With this signal pending, no thread moves another byte.
+        let _ = self.children.reaping.signal(pid, libc::SIGKILL);
+        let child = self.handle_exit(pid, Some(ExitReason::Code(0)));
+        self.save_after_exits(child.unsaved);
+        self.forget_child(child);
     }
 
     /// Searches for the processes that main processes have left behind. A search is repeated after a crash, so all
@@ -126,6 +145,9 @@ impl Node {
         if let Some((unit, role)) = self.children.processes.get(&pid).map(|process| (process.unit, process.role)) {
             if role == Role::Main && self.was_out_of_memory(unit, how) {
                 how = ExitReason::OutOfMemory;
+            }
+            if role == Role::Probe && how != ExitReason::Code(0) {
+                self.machine.excuse_probe(unit, || self.logs.held_at(unit, time()));
             }
             // The unit with `last` is `logd`. If it exits with an error code, it has not started properly, and the next
             // one may fail as well. So PID 1 gives up the syslog socket, which no process would read.

@@ -133,6 +133,7 @@ impl Node {
             self.children.reaping.deadline(),
             retry_stuck_sockets_at,
             deferred_sweep.map(|(due, _)| due),
+            self.machine.stopping_logd().map(|_| time() + exits::LOGD_CHECK_INTERVAL),
         ];
 
         // While there is more to do, the deadline does not matter. It is not computed then, because the state machine
@@ -182,7 +183,7 @@ impl Node {
             self.machine.extend_deadlines_after_suspend(began, now);
         }
 
-        self.machine.extend_probe_deadlines(now, |unit| self.logs.is_held_back(unit));
+        self.machine.extend_held_deadlines(now, |unit| self.logs.held_at(unit, now));
         self.machine.extend_logd_deadline(now, || self.logs.logd_waits_for_reader());
     }
 

@@ -4,6 +4,8 @@
 pub mod line;
 pub mod output;
 pub mod process_notice;
+pub mod reader_pause;
+pub mod stage_header;
 pub mod start_index;
 pub mod syslog;
 pub mod usage;

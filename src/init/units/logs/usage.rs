@@ -1,13 +1,15 @@
 //! The command line of `logd`, in one table for its `--help` and its man page.
 
 /// The line that follows "usage:".
-pub const USAGE: &str = "logd --dir DIR [--stdout] [--console] [--stage=FD] FD=NAME[:SIZE:KEEP[:bare]] ...";
+pub const USAGE: &str =
+    "logd --dir DIR [--stdout] [--console] [--max-pause=MS] [--stage=FD] FD=NAME[:SIZE:KEEP[:bare]] ...";
 
 /// Every argument and its description.
 pub const OPTIONS: &[(&str, &str)] = &[
     ("--dir DIR", "The directory of the log files."),
     ("--stdout", "Show the lines on standard output, too, each after the name of its unit."),
     ("--console", "Standard output is a machine's console: leave lines out rather than slow the units down."),
+    ("--max-pause=MS", "How long the units wait for a reader that takes nothing. The default is 65 s."),
     ("--stage=FD", "The descriptor of the shared memory in which logd buffers lines."),
     (
         "FD=NAME[:SIZE:KEEP[:bare]]",

@@ -8,6 +8,7 @@ pub(crate) mod agenda;
 pub(crate) mod backoff;
 pub(crate) mod daemon_detection;
 pub mod finish;
+mod held_output;
 pub(crate) mod leftover_processes;
 pub(crate) mod notify_handling;
 pub(crate) mod pid_index;

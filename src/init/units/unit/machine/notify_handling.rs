@@ -107,11 +107,7 @@ impl Machine {
     /// stop.
     fn extend_timeout(&mut self, now: Time, id: UnitId, span: Duration) {
         let hurried = matches!(self.phase, NodePhase::Stopping(progress) if progress.hurried);
-        let began = match (self.phase, self.runtime(id)) {
-            (NodePhase::Stopping(progress), Some(runtime)) => runtime.since.max(progress.started),
-            _ => now,
-        };
-        let until = (now + span).min(began + self.time_limit(began, id, Duration::MAX));
+        let until = (now + span).min(self.end_of_budget_share(now, id));
 
         let Some((_, runtime)) = self.unit_mut(id) else { return };
         let deadline = match &mut runtime.state {
@@ -126,6 +122,15 @@ impl Machine {
             _ => return,
         };
         *deadline = until.max(*deadline);
+    }
+
+    /// The latest deadline for the stop of a unit that leaves the units after it their part of a shutdown's budget.
+    pub(super) fn end_of_budget_share(&self, now: Time, id: UnitId) -> Time {
+        let began = match (self.phase, self.runtime(id)) {
+            (NodePhase::Stopping(progress), Some(runtime)) => runtime.since.max(progress.started),
+            _ => now,
+        };
+        began + self.time_limit(began, id, Duration::MAX)
     }
 
     /// Completes the reload of a unit: the unit has reported that, or has not reported a reload at all.

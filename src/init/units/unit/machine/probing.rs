@@ -11,9 +11,6 @@ use crate::unit::event::{Action, Errno, ExitReason, Level, Pid, Role, SpawnError
 use crate::unit::{Kind, Machine, Probe, Ready, Unit, UnitId, messages};
 use base::{Signal, Time};
 
-/// A probe's deadline is extended this long before it ends, because it could pass during the caller's next turn.
-const EXTENSION_LEAD: Duration = Duration::from_millis(50);
-
 impl Unit {
     /// The unit's probe, if that decides when the unit is ready.
     pub(crate) fn probe(&self) -> Option<&Probe> {
@@ -30,14 +27,8 @@ impl UnitRuntime {
         }
     }
 
-    /// Whether a probe runs, and its timeout or that of the start has ended by `time`.
-    fn probe_times_out(&self, time: Time) -> bool {
-        let Probing::Runs { until, .. } = self.probing else { return false };
-        until <= time || matches!(self.state, State::Starting { deadline: Some(deadline), .. } if deadline <= time)
-    }
-
     /// The probe that `unit` needs in its current state.
-    fn probe<'a>(&self, unit: &'a Unit) -> Option<&'a Probe> {
+    pub(super) fn probe<'a>(&self, unit: &'a Unit) -> Option<&'a Probe> {
         match self.state {
             State::Starting { pid: Some(_), .. } => unit.probe(),
             State::Up { .. } => unit.health.as_ref().map(|health| &health.probe),
@@ -103,35 +94,6 @@ impl Machine {
             Probing::Runs { until, .. } => Some(until),
             Probing::Due(at) => self.needs_probes(id).then_some(at),
             Probing::None | Probing::Asked | Probing::Killed { .. } => None,
-        }
-    }
-
-    /// Restarts the timeout of a running probe that is about to expire, if the output of its unit `is_held_back` by a
-    /// slow reader. The probe writes to the same pipe as the service, so either may be blocked on it. A `start-timeout`
-    /// is extended along with the probe.
-    pub fn extend_probe_deadlines(&mut self, now: Time, is_held_back: impl Fn(UnitId) -> bool) {
-        let soon = now + EXTENSION_LEAD;
-        if !matches!(self.phase, NodePhase::Running) || self.agenda.first_alarm().is_none_or(|due| due > soon) {
-            return;
-        }
-
-        for id in (0..=u16::MAX).map(UnitId).take(self.runtimes.len()) {
-            if self.runtime(id).is_some_and(|runtime| runtime.probe_times_out(soon)) && is_held_back(id) {
-                self.extend_probe(soon, id);
-            }
-        }
-    }
-
-    fn extend_probe(&mut self, from: Time, id: UnitId) {
-        let Some((unit, runtime)) = self.unit_mut(id) else { return };
-        let Some(probe) = runtime.probe(unit) else { return };
-        let later = from + probe.timeout;
-
-        if let Probing::Runs { until, .. } = &mut runtime.probing {
-            *until = later;
-        }
-        if let State::Starting { deadline: Some(deadline), .. } = &mut runtime.state {
-            *deadline = later.max(*deadline);
         }
     }
 

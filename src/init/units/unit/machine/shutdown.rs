@@ -103,6 +103,11 @@ impl NodePhase {
         }
     }
 
+    /// Whether a shutdown was asked to end sooner than the timeouts of its units.
+    pub fn is_hurried(mut self) -> bool {
+        self.progress().is_some_and(|progress| progress.hurried || progress.forced)
+    }
+
     pub fn forced(&self) -> bool {
         match self {
             NodePhase::Stopping(progress) | NodePhase::Sweeping { progress, .. } | NodePhase::Logs { progress, .. } => {
