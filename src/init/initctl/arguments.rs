@@ -8,10 +8,12 @@ use std::time::Duration;
 use clap::builder::{OsStringValueParser, PossibleValuesParser, TypedValueParser};
 use clap::{Args, CommandFactory, Parser, ValueHint};
 
+use crate::commands::instant_request::parse_signal;
 use crate::commands::logs::{parse_count, parse_since};
 use crate::commands::reexec;
 use crate::exit_code::{CODES, CONFIGURATION, FAILURE, OK, UNAVAILABLE, UNIT_DOWN, USAGE};
 use crate::target::{Recipient, Target};
+use base::Signal;
 use cli::help::{self, ExitCodes, Shell};
 use cli::{Invocation, seconds_or};
 use import::plan::LogFile;
@@ -38,7 +40,8 @@ pub(crate) enum Command {
     /// Start units.
     ///
     /// Returns as soon as PID 1 has accepted or refused the request. A unit that is waiting to be restarted starts at
-    /// once. If one UNIT does not exist, none is started.
+    /// once. A job runs now, but another oneshot that is done does not run again. If one UNIT does not exist, none is
+    /// started.
     Start(RequestArgs),
     /// Stop units.
     ///
@@ -46,7 +49,7 @@ pub(crate) enum Command {
     Stop(RequestArgs),
     /// Restart units.
     ///
-    /// Like `start`, the command does not wait unless you add --wait.
+    /// A oneshot that is done runs again. Like `start`, the command does not wait unless you add --wait.
     Restart(RequestArgs),
     /// Read the unit table again, or reload units.
     ///
@@ -68,6 +71,20 @@ pub(crate) enum Command {
         #[command(flatten)]
         to: Recipient,
     },
+    /// Send a signal to units.
+    ///
+    /// PID 1 sends the signal to the main process of each UNIT, also during a shutdown. If the process exits, the
+    /// unit's `restart` applies. To keep a unit down, use `stop`.
+    Kill {
+        /// The name of a unit, or a pattern such as 'worker-*'.
+        #[arg(required = true, value_name = "UNIT", value_parser = unit_name())]
+        units: Vec<String>,
+        /// The name or the number of the signal.
+        #[arg(short, long, default_value = "TERM", value_parser = parse_signal, value_hint = ValueHint::Other)]
+        signal: Signal,
+        #[command(flatten)]
+        to: Recipient,
+    },
     /// Upgrade PID 1 in place.
     ///
     /// Run this after you have replaced the file of clusteros-init. PID 1 checks that the new program can take over,
@@ -85,7 +102,15 @@ pub(crate) enum Command {
     ///
     /// Asks PID 1 to shut down, with the signal RTMIN+4, and returns at once. A machine powers off, and a
     /// container ends. If you repeat the request, every timeout is cut to 1 s. A third request kills all units.
-    Shutdown(Recipient),
+    Shutdown {
+        /// The exit status of the container, from 0 to 255. During a shutdown it replaces the status so far. PID 1 must
+        /// run a unit table.
+        #[arg(long, value_name = "N", value_parser = parse_status)]
+        #[arg(value_hint = ValueHint::Other, allow_hyphen_values = true)]
+        status: Option<u8>,
+        #[command(flatten)]
+        to: Recipient,
+    },
     /// The same as shutdown.
     Poweroff(Recipient),
     /// Shut the node down, and reboot a machine.
@@ -364,13 +389,19 @@ pub(crate) fn exit_codes(name: &str) -> ExitCodes {
             (CONFIGURATION, "there are mistakes in the table"),
             NO_ANSWER,
         ],
+        "kill" => &[
+            (OK, "PID 1 has sent the signal"),
+            (FAILURE, "a unit has no main process, or the request was refused"),
+            NO_UNIT,
+            NO_ANSWER,
+        ],
         "reexec" => &[
             (OK, "PID 1 is upgraded"),
             (FAILURE, "the upgrade has failed or is not permitted; the old program keeps running"),
             NO_ANSWER,
         ],
         "shutdown" | "poweroff" | "reboot" | "halt" => {
-            &[(OK, "the request was sent"), (FAILURE, "not permitted"), NO_ANSWER]
+            &[(OK, "the request was sent"), (FAILURE, "not permitted, or refused"), NO_ANSWER]
         }
         "logs" => &[(OK, "success"), (FAILURE, "there is no such log, or it cannot be read")],
         "graph" => &[(OK, "success"), UNREADABLE, (CONFIGURATION, "the table is wrong"), NO_STATUS],
@@ -401,6 +432,10 @@ fn unit_name() -> impl TypedValueParser<Value = String> {
         bytes if bytes.is_empty() || bytes.starts_with(b".") || bytes.contains(&b'/') => Err("it is not a unit name"),
         _ => Ok(name.to_string_lossy().into_owned()),
     })
+}
+
+fn parse_status(text: &str) -> Result<u8, &'static str> {
+    text.parse().map_err(|_| "it is not a number from 0 to 255")
 }
 
 /// A parser of a path. Unlike clap's own it accepts an empty one, which is then a file that cannot be read.

@@ -8,7 +8,7 @@ use clap::Subcommand;
 use crate::arguments::{self, Command, Internal, LogsArgs, RequestArgs, StatusOptions, help_page, without_duplicates};
 use crate::commands::logs::{self, LogOptions};
 use crate::commands::request::{self, UnitRequest};
-use crate::commands::{check, completions, draw, jobd, man, reexec, reload, status};
+use crate::commands::{check, completions, draw, instant_request, jobd, man, reexec, reload, status};
 use crate::display::key_help;
 use crate::exit_code::Error;
 use crate::output::print_ok;
@@ -56,8 +56,10 @@ pub(super) fn run(arguments: Vec<OsString>, build: &str) -> Result<u8, Error> {
             reload::reload(&to.target)
         }
         Command::Reload { units, wait, to, .. } => send_request(Operation::Reload, RequestArgs { units, wait, to }),
+        Command::Kill { units, signal, to } => instant_request::kill(&units, signal, &to.target),
         Command::Reexec { wait, to } => reexec::reexec(&to.target, wait.unwrap_or(reexec::DEFAULT_TIMEOUT)),
-        Command::Shutdown(to) | Command::Poweroff(to) => request::shut_down("poweroff", &to.target),
+        Command::Shutdown { status: Some(status), to } => instant_request::shut_down_with(status, &to.target),
+        Command::Shutdown { status: None, to } | Command::Poweroff(to) => request::shut_down("poweroff", &to.target),
         Command::Reboot(to) => request::shut_down("reboot", &to.target),
         Command::Halt(to) => request::shut_down("halt", &to.target),
         Command::Logs(LogsArgs { units, follow, lines, since, previous, target }) => {

@@ -1,4 +1,4 @@
-//! Tests `initctl start`, `stop`, `restart` and `shutdown`, from outside a node's namespaces and from inside.
+//! Tests `initctl start`, `stop`, `restart`, `kill` and `shutdown`, from outside a node's namespaces and from inside.
 //!
 //! In tables and commands, `@` stands for the node's directory. In `started_as`, `{}` stands for the init's command.
 //!
@@ -114,6 +114,56 @@ fn shutdown_terminates_a_command_without_a_table() {
     assert_eq!(run_from_outside(&node, &["shutdown"]), quiet(0, ""));
     assert_eq!(node.end(), 3);
     assert!(node.read("out").ends_with("\nasked\n"), "{}", node.read("out"));
+}
+
+#[test]
+fn kill_signals_the_main_process_alone() {
+    need!(kit::no_namespaces());
+    let table = r#"
+        [unit.web]
+        exec = ["sh", "-c", "trap 'echo usr1 >>@/events' USR1; sleep 1000 & echo up >>@/events; while kill -0 $!; do wait $!; done"]
+        [unit.spare]
+        exec = ["true"]
+        enabled = false"#;
+    let node = Plan::new("kill").table(table).start();
+    node.wait_for("events", "up\n");
+    let web = node.running("web");
+
+    // The signal would end the child, and with it the shell.
+    for events in ["up\nusr1\n", "up\nusr1\nusr1\n"] {
+        assert_eq!(run_from_outside(&node, &["kill", "-s", "USR1", "web"]), quiet(0, ""));
+        node.wait_for("events", events);
+    }
+    node.wait_for("out", "pid 0 user 0 asks to send USR1 to web");
+    assert_eq!(node.unit_pid("web"), Some(web));
+
+    assert_eq!(
+        run_from_outside(&node, &["kill", "logd"]),
+        error(1, "unable to send TERM to logd: it belongs to PID 1 itself; nothing was changed")
+    );
+    assert_eq!(
+        run_from_outside(&node, &["kill", "-s9", "spare", "web"]),
+        error(1, "unable to send KILL to spare: it is off, and has no main process; nothing was changed")
+    );
+    node.wait_for("events", "usr1\nup\n");
+}
+
+#[test]
+fn shutdown_sets_the_exit_status_also_from_a_finish_command() {
+    need!(kit::no_namespaces());
+    let web = "[unit.web]\nexec = [\"sleep\", \"1000\"]\n";
+    let mut node = Plan::new("status").table(web).start();
+    node.wait_state("web", "up");
+    assert_eq!(run_from_outside(&node, &["shutdown", "--status", "7"]), quiet(0, ""));
+    assert_eq!(node.end(), 7);
+
+    let initctl = env!("CARGO_BIN_EXE_initctl");
+    let finish = format!("finish = [\"sh\", \"-c\", \"{initctl} shutdown --status 143; echo $? >@/code\"]");
+    let mut node = Plan::new("late-status").table(&format!("{web}{finish}")).start();
+    node.wait_state("web", "up");
+    node.signal(libc::SIGTERM);
+    assert_eq!(node.end(), 143, "{}", node.read("out"));
+    assert_eq!(node.read("code"), "0\n");
 }
 
 #[test]

@@ -7,6 +7,7 @@
 //!
 //! `BLESS=1` writes the golden files again. Check the diff before you commit it.
 
+mod kill_and_status;
 mod scenario;
 mod set_up;
 mod stop_settings;

@@ -151,6 +151,8 @@ fn event(random: &mut RandomSource) -> Event {
         11 if random.chance(10) => {
             Event::Shutdown(random.pick(&[Goal::Exit, Goal::Halt, Goal::Reboot, Goal::PowerOff]))
         }
+        11 if random.chance(3) => Event::ShutdownWith(random.number() as u8),
+        11 => Event::Kill { unit: unit(random), signal: Signal(random.below(64) as i32 + 1) },
         12 => Event::Swept { left: random.below(3) as usize },
         _ => Event::Tick,
     }

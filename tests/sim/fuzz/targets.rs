@@ -155,7 +155,7 @@ pub fn requests(bytes: &[u8]) {
     let units = rest.get(2).map_or(8, |units| usize::from(*units));
     match request::read(Some(number), generation, units) {
         Ok(request) => {
-            assert!(request.unit.index() < units, "unit {} of {units}", request.unit.index());
+            assert!(request.unit().is_none_or(|unit| unit.index() < units), "{request:?} of {units}");
             assert_eq!(request::number(request, generation), number);
         }
         Err(refusal) => assert!(!refusal.to_string().is_empty()),

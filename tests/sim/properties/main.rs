@@ -191,7 +191,7 @@ proptest! {
         for wish in [Operation::Start, Operation::Stop, Operation::Restart, Operation::Reload] {
             let request = Request { unit: UnitId(unit), wish };
             let number = request::number(request, generation);
-            prop_assert_eq!(request::read(Some(number), generation, usize::from(unit) + more), Ok(request));
+            prop_assert_eq!(request::read(Some(number), generation, usize::from(unit) + more), Ok(request.into()));
             prop_assert!(request::read(Some(number), generation.wrapping_add(1), usize::MAX).is_err());
             prop_assert!(request::read(Some(number), generation, usize::from(unit)).is_err());
         }

@@ -45,7 +45,7 @@ _initctl_with_units() {
     for ((i = 1; i < COMP_CWORD; i++)); do
         word=${COMP_WORDS[i]}
         case $word in
-            --pid | --root | -n | --lines | --tail | --since)
+            --pid | --root | -n | --lines | --tail | --since | -s | --signal)
                 # Bash splits a word at `=`.
                 [[ ${COMP_WORDS[++i]} == = ]] && ((i++))
                 ((i >= COMP_CWORD)) && return

@@ -122,11 +122,12 @@ fn init_page() -> String {
     roff.heading("EXIT STATUS");
     roff.paragraph(
         "PID 1 exits with the status of its command. That is 128 + N if signal N ended the command, 127 if \
-         it was not found, and 126 if it could not be executed. Without a command, the status is one of these:",
+         it was not found, and 126 if it could not be executed. A 0 becomes 1 if the set-up was cut short. \
+         `initctl shutdown --status` overrides all this. Without a command, the status is one of these:",
     );
     for (code, text) in [
         ("0", "every unit ended when it was asked to stop"),
-        ("1", "a unit had to be killed"),
+        ("1", "a unit had to be killed, or the set-up was cut short"),
         ("64", "the command line is wrong"),
         ("70", "an internal error"),
         ("78", "the unit table or the configuration is wrong"),
@@ -154,7 +155,7 @@ fn describe(meaning: SignalAction) -> String {
         SignalAction::Status => "write the status document and print the status table",
         SignalAction::Reload => "reload the unit table; if a unit lists HUP in `forward`, send it to that unit instead",
         SignalAction::Renew => "upgrade in place: execute the file of clusteros-init again, after you have replaced it",
-        SignalAction::Request => "start, stop, restart or reload a unit; `initctl` sends this signal",
+        SignalAction::Request => "a request of `initctl`, such as to start or stop a unit",
         SignalAction::Child => "reap a child that has ended",
         SignalAction::Forward => "pass it on",
         SignalAction::Ignore(_) => "logged and ignored",

@@ -4,6 +4,7 @@ pub(crate) mod check;
 pub(crate) mod completions;
 pub(crate) mod draw;
 pub(crate) mod env_file_check;
+pub(crate) mod instant_request;
 pub(crate) mod jobd;
 pub(crate) mod logs;
 pub(crate) mod man;

@@ -108,9 +108,7 @@ impl<'a> PendingRequests<'a> {
         let mut numbers = Vec::new();
         let units = resolve_names(&options.units, &before)?;
         for name in &units {
-            let index = before.units.iter().position(|unit| unit.name == *name);
-            let index = index.and_then(|index| u16::try_from(index).ok()).ok_or_else(|| unknown_unit(name, &before))?;
-            numbers.push(number(Request { unit: UnitId(index), wish: options.operation }, before.generation));
+            numbers.push(number(Request { unit: unit_id(name, &before)?, wish: options.operation }, before.generation));
         }
         let pid = document.request_pid(SIGNAL, "for anything").map_err(|error| error.with_hint("nothing was asked"))?;
         for number in numbers {
@@ -250,8 +248,14 @@ fn failed_after_accept(operation: Operation, status: &Status, name: &str) -> boo
     }
 }
 
+/// The id by which a request names the unit `name`.
+pub(super) fn unit_id(name: &str, status: &Status) -> Result<UnitId, Error> {
+    let index = status.units.iter().position(|unit| unit.name == name);
+    index.and_then(|index| u16::try_from(index).ok()).map(UnitId).ok_or_else(|| unknown_unit(name, status))
+}
+
 /// Queues one request. If the queue is full, tries again for up to [`QUEUE_FULL_TIMEOUT`].
-fn queue_request(document: &Document, pid: i32, number: i32) -> Result<(), Error> {
+pub(super) fn queue_request(document: &Document, pid: i32, number: i32) -> Result<(), Error> {
     let unable = |code, cause: &str| Error::new(code, format!("unable to send a request to process {pid}: {cause}"));
     let end = Instant::now() + QUEUE_FULL_TIMEOUT;
     let mut warned = false;

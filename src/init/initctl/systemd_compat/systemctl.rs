@@ -7,12 +7,14 @@ use clap::{CommandFactory, Parser, ValueEnum};
 
 use super::systemctl_commands::{self, CommandResult, SystemctlOptions};
 use super::unsupported::{self, missing};
+use crate::commands::instant_request::parse_signal;
 use crate::commands::logs::parse_count;
 use crate::display::systemd::property::PropertyFilter;
 use crate::display::systemd::{CODES, FAILURE};
 use crate::exit_code::{Error, report};
 use crate::output::print_ok;
 use crate::target::Target;
+use base::Signal;
 use cli::help::{page, section};
 use cli::{Invocation, contains_option, lossy_text};
 
@@ -75,6 +77,9 @@ pub(crate) struct CommandLine {
     /// With enable or disable: also start or stop the unit.
     #[arg(long)]
     now: bool,
+    /// With kill: the name or the number of the signal (default: TERM).
+    #[arg(short, long, value_parser = parse_signal)]
+    signal: Option<Signal>,
     #[command(flatten)]
     target: Target,
     /// Accepted without effect, like --system, --no-ask-password and --no-wall.
@@ -124,6 +129,8 @@ pub(crate) enum Verb {
     ReloadOrRestart,
     /// Like reload-or-restart, but skip units that are not active.
     TryReloadOrRestart,
+    /// Send a signal, but only to the main process of each unit.
+    Kill,
     /// Read the unit table again, and apply the changes, like initctl reload.
     DaemonReload,
     /// Upgrade PID 1 in place, like initctl reexec.
@@ -188,6 +195,9 @@ impl CommandLine {
         if self.now && !matches!(verb, Verb::Enable | Verb::Disable | Verb::Reenable) {
             return refuse("--now", "only enable and disable accept it");
         }
+        if self.signal.is_some() && verb != Verb::Kill {
+            return refuse("--signal", "only kill accepts it");
+        }
 
         let mut states = split_lists(&self.state);
         if self.failed {
@@ -206,6 +216,7 @@ impl CommandLine {
             wait: !self.no_block,
             wait_for_startup: self.wait,
             now: self.now,
+            signal: self.signal,
             filter: PropertyFilter {
                 names: split_lists(&[self.property, self.value_of].concat()),
                 value,
@@ -274,6 +285,7 @@ fn dispatch(verb: Verb, options: &SystemctlOptions) -> CommandResult {
         | Verb::Reload
         | Verb::ReloadOrRestart
         | Verb::TryReloadOrRestart => systemctl_commands::request(&verb.name(), options),
+        Verb::Kill => systemctl_commands::kill(options),
         Verb::DaemonReload => systemctl_commands::reload_table(options),
         Verb::DaemonReexec => systemctl_commands::reexec(options),
         Verb::Poweroff | Verb::Reboot | Verb::Halt => systemctl_commands::shut_down(&verb.name(), options),

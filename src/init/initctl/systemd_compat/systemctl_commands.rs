@@ -7,7 +7,7 @@ use log::{error, warn};
 
 use super::running_table::RunningTable;
 use crate::commands::request::{self, UnitRequest};
-use crate::commands::{reexec, reload};
+use crate::commands::{instant_request, reexec, reload};
 use crate::display::request_outcome::state_reason;
 use crate::display::systemd::page::{self, Style};
 use crate::display::systemd::property::{NODE, PropertyFilter, UNIT, UnitContext, node_properties};
@@ -22,9 +22,9 @@ use crate::readers::status_document::{Document, age};
 use crate::readers::untrusted_files::read_text;
 use crate::target::Target;
 use crate::terminal::Terminal;
-use base::suggest;
 use base::text::pattern::matches_pattern;
 use base::text::printable;
+use base::{Signal, suggest};
 use units::control::{Status, UnitStatus};
 use units::logs::line::escape;
 use units::unit::{Operation, UnitState};
@@ -336,6 +336,13 @@ fn operation(verb: &str, unit: &UnitStatus, reloads: bool) -> Option<Operation> 
     }
 }
 
+/// `kill`: sends a signal to the main process of each unit.
+pub(super) fn kill(options: &SystemctlOptions) -> CommandResult {
+    require_pid(options)?;
+    let signal = options.signal.unwrap_or(Signal::TERM);
+    Ok(report_as_systemd(instant_request::kill(&options.units, signal, &options.target)))
+}
+
 /// `daemon-reload`: reloads the unit table.
 pub(super) fn reload_table(options: &SystemctlOptions) -> CommandResult {
     require_pid(options)?;
@@ -475,6 +482,7 @@ pub(crate) struct SystemctlOptions {
     pub wait_for_startup: bool,
     /// `--now`: also start or stop the unit.
     pub now: bool,
+    pub signal: Option<Signal>,
     pub filter: PropertyFilter,
     pub lines: u64,
     /// The accepted states; empty for all.

@@ -35,10 +35,7 @@ pub(crate) const COMMANDS: Unsupported = &[
     (&["whoami"], "if units have cgroups, cat /proc/self/cgroup shows which unit you are in"),
     (&["help"], "systemctl cat UNIT shows a unit's definition, and initctl help units explains its keys"),
     (&["reset-failed"], "systemctl start UNIT tries a failed unit again"),
-    (
-        &["kill", "freeze", "thaw", "clean"],
-        "to send a signal, use kill -s SIGNAL PID, with the Main PID from systemctl status UNIT",
-    ),
+    (&["freeze", "thaw", "clean"], "to pause a main process, use systemctl kill -s STOP UNIT, and then -s CONT"),
     (
         &["show-environment", "set-environment", "unset-environment", "import-environment"],
         "set a unit's variables with its keys env, env-file and pass-env; see initctl help units",
@@ -59,10 +56,7 @@ pub(crate) const OPTIONS: Unsupported = &[
     ),
     (&["-o", "--output"], "for JSON, use initctl status --json"),
     (&["--runtime"], "for a temporary change, use systemctl start or stop"),
-    (
-        &["-s", "--signal", "--kill-whom"],
-        "to send a signal, use kill -s SIGNAL PID, with the Main PID from systemctl status UNIT",
-    ),
+    (&["--kill-whom"], "systemctl kill always signals the main process"),
     (&["--job-mode", "--when", "--message"], "requests take effect at once, and carry no message"),
 ];
 
@@ -103,18 +97,16 @@ pub(crate) const JOURNALCTL_OPTIONS: Unsupported = &[
 ];
 
 /// Missing options of systemctl that take a value from the next word.
-const OPTIONS_WITH_VALUE: [&str; 12] = [
+const OPTIONS_WITH_VALUE: [&str; 10] = [
     "-H",
     "-M",
     "-o",
-    "-s",
     "--host",
     "--job-mode",
     "--kill-who",
     "--kill-whom",
     "--machine",
     "--output",
-    "--signal",
     "--when",
 ];
 

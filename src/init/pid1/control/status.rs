@@ -151,10 +151,10 @@ impl StatusWriter {
             let first_change = *self.first_change.get_or_insert(now);
             let has_new_request = requests != self.requests;
             let earliest = match machine.goal() {
+                _ if has_new_request => first_change,
                 // During a shutdown there is no hurry: the node is gone before its document is read, or a process waits
                 // for the node to exit.
                 Some(_) => first_change + MIN_WRITE_INTERVAL,
-                None if has_new_request => first_change,
                 None if is_busy => first_change + MIN_WRITE_INTERVAL,
                 None if self.skips_debounce => first_change,
                 None => first_change + DEBOUNCE,

@@ -110,7 +110,7 @@ impl Node {
     /// Passes the request that came with a signal to the state machine. An invalid one is logged and refused.
     fn handle_request(&mut self, received: Received) {
         match request::read(received, self.status_writer.node.table.generation, self.machine.table()) {
-            Ok(request) => self.dispatch(Event::Request(request)),
+            Ok(event) => self.dispatch(event),
             Err(text) => {
                 if self.log_throttle.admit(time(), received.signal) {
                     log::warn!("{text}");

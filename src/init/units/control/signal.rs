@@ -30,7 +30,7 @@ pub enum SignalAction {
     Reload,
     /// Re-executes the program file, which may have been replaced, under the same pid.
     Renew,
-    /// A request to a unit, encoded in the number queued with the signal ([`super::request`]).
+    /// A request of `initctl`, encoded in the number queued with the signal ([`super::request`]).
     Request,
     /// A child has exited. PID 1 reaps after every wait, so there is nothing else to do.
     Child,

@@ -207,6 +207,10 @@ pub enum Event {
     },
     /// A user requests something of a unit.
     Request(Request),
+    /// A user requests a signal for the main process of a unit.
+    Kill { unit: UnitId, signal: Signal },
+    /// A user requests a shutdown with this exit status. In a shutdown it only replaces the status.
+    ShutdownWith(u8),
     /// A signal that PID 1 does not handle itself. It is forwarded to the units that have it in `forward`.
     Forwarded(Signal),
     /// Shut down. A second request limits every timeout to a second, a third one kills.
@@ -293,9 +297,9 @@ named! {
 pub struct Verdict {
     /// Whether PID 1 exits, or the machine powers off, reboots or halts.
     pub goal: Goal,
-    /// The exit status, if PID 1 exits: that of the unit whose `give-up` ended the node (never 0), otherwise that of
-    /// the main command (128 + N after signal N), otherwise 0, or 1 if something had to be killed. It is 1 in place of
-    /// 0 if the set-up was cut short.
+    /// The exit status, if PID 1 exits: the one that a user has requested, or that of the unit whose `give-up` ended
+    /// the node (never 0). Otherwise that of the main command (128 + N after signal N), or without one 0, or 1 if
+    /// something had to be killed. In these cases it is 1 in place of 0 if the set-up was cut short.
     pub status: u8,
 }
 

@@ -67,7 +67,8 @@ pub struct Machine {
     pub(super) queue: VecDeque<Action>,
     /// The main command's exit status, once it has exited.
     pub(super) main_status: Option<u8>,
-    /// The exit status of the unit whose `give-up` ends the node, or of one with `sets-status`.
+    /// The exit status that a user has requested, or that of the unit whose `give-up` ends the node, or of one with
+    /// `sets-status`.
     pub(super) cause_status: Option<u8>,
     /// The shutdown began before the set-up was complete, or before the command had started.
     pub(super) set_up_cut_short: bool,
@@ -116,6 +117,8 @@ impl Machine {
             Event::Exited { pid, how } => self.exited(now, pid, how),
             Event::Notify { unit, pid, kin, notices } => self.notified(now, unit, (pid, kin), notices),
             Event::Request(request) => self.requested(now, request),
+            Event::Kill { unit, signal } => self.kill_requested(unit, signal),
+            Event::ShutdownWith(status) => self.status_requested(now, status),
             Event::Shutdown(_) if self.ignores_shutdown_request() => {}
             Event::Shutdown(goal) => self.shut_down(now, goal),
             Event::Forwarded(signal) => self.forwarded(signal),

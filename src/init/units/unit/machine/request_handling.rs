@@ -1,4 +1,4 @@
-//! Handles start, stop, restart and reload requests, and forwards signals to units.
+//! Handles the requests of `initctl`, and forwards signals to units.
 
 use super::shutdown::NodePhase;
 use super::state::{State, Stop, UnitRuntime};
@@ -7,6 +7,7 @@ use base::{Signal, Time};
 
 /// `when` is only evaluated when the table is read, because PID 1 itself reads no files.
 const SKIPPED: &str = "its `when` did not hold when the table was read; `initctl reload` evaluates it again";
+const BUILT_IN: &str = "it belongs to PID 1 itself";
 
 impl Machine {
     /// Forwards `signal` to the units that are up. A process that is still starting may not handle the signal yet, and
@@ -51,6 +52,35 @@ impl Machine {
         }
     }
 
+    /// Sends `signal` to the main process of a unit, also in a shutdown. An exit that follows counts like any other.
+    pub(crate) fn kill_requested(&mut self, id: UnitId, signal: Signal) {
+        let Some((unit, runtime)) = self.unit_mut(id) else { return };
+        match runtime.main_pid() {
+            Some(pid) if !unit.last => {
+                runtime.requests.take();
+                runtime.requests.refusal = None;
+                self.request_counts.take();
+                self.queue.push_back(Action::Signal { target: Target::Process(pid), signal });
+            }
+            _ => {
+                let cause = if unit.last { BUILT_IN.to_owned() } else { messages::no_process(runtime) };
+                let text = messages::kill_refused(unit, signal, &cause);
+                runtime.requests.refuse(cause);
+                self.request_counts.refuse(text.clone());
+                self.log(Level::Warning, text);
+            }
+        }
+    }
+
+    /// Sets the exit status, and begins a shutdown unless one is in progress.
+    pub(crate) fn status_requested(&mut self, now: Time, status: u8) {
+        self.request_counts.take();
+        self.cause_status = Some(status);
+        if self.phase == NodePhase::Running {
+            self.shut_down(now, self.options.goal);
+        }
+    }
+
     /// Performs a request, or refuses it with a reason.
     pub(crate) fn requested(&mut self, now: Time, request: Request) {
         let running = matches!(self.phase, NodePhase::Running);
@@ -60,7 +90,7 @@ impl Machine {
         let refusal = match &runtime.state {
             _ if !running => Some("the node is shutting down"),
             _ if unit.main => Some("its end would end the node; send the node a SIGTERM for that"),
-            _ if unit.last && request.wish != Operation::Restart => Some("it belongs to PID 1 itself"),
+            _ if unit.last && request.wish != Operation::Restart => Some(BUILT_IN),
             _ if runtime.removed => Some("it was removed from the unit table"),
             _ if runtime.skip.is_some() => Some(SKIPPED),
             State::Skipped(_) => Some(SKIPPED),

@@ -86,9 +86,9 @@ impl Machine {
     }
 
     /// At the beginning of a container's shutdown: records and logs whether its set-up is incomplete, or its command has
-    /// not started.
+    /// not started. A status that is chosen already needs no such reason.
     pub(super) fn judge_set_up(&mut self) {
-        if self.options.goal != Goal::Exit {
+        if self.options.goal != Goal::Exit || self.cause_status.is_some() {
             return;
         }
 
