@@ -26,7 +26,7 @@ x-node: &node
   # A node returns after its own `initctl reboot`, and after a restart of Docker. With `unless-stopped` it would stay
   # off after any `docker kill`, even one with the signal that prints the status.
   restart: always
-  # A node drains itself, and gives its pods their grace periods; 9 s would be PID 1's own limit in a container.
+  # A node drains itself, and gives its pods their grace periods. With --budget, k3s and the mesh stop only after that.
   stop_grace_period: 3605s
   command: ["--budget", "1h"]
   healthcheck:

@@ -202,13 +202,9 @@ impl Plan {
         self.notes.iter().map(|(text, places)| printable(&format!("{}: {text}", places.join(", "))))
     }
 
-    /// The seconds for a shutdown in which each program gets its `stopwaitsecs`; `None` without such a program. Each
-    /// time counts twice, because PID 1 gives a unit that others wait for only half of the time that is left.
-    pub fn budget_seconds(&self) -> Option<u64> {
-        let programs = self.programs.iter().filter(|program| program.priority.is_some());
-        let times = programs.map(|program| 2 * u64::from(program.stop_seconds.max(STOP_SECONDS)));
-        let total = times.reduce(|sum, more| sum + more)?;
-        Some(total.min(MAX_SECONDS.into()))
+    /// Whether a program comes from a `supervisord.conf`.
+    pub fn has_supervised_program(&self) -> bool {
+        self.programs.iter().any(|program| program.priority.is_some())
     }
 
     /// The programs as a unit table. The server is its last unit, so that a caller can append keys to it.

@@ -101,26 +101,26 @@ pub(crate) enum Command {
     /// Shut the node down.
     ///
     /// Asks PID 1 to shut down, with the signal RTMIN+4, and returns at once. A machine powers off, and a
-    /// container ends. If you repeat the request, every timeout is cut to 1 s. A third request kills all units.
+    /// container ends. A repeated request changes nothing.
     Shutdown {
         /// The exit status of the container, from 0 to 255. During a shutdown it replaces the status so far. PID 1 must
         /// run a unit table.
-        #[arg(long, value_name = "N", value_parser = parse_status)]
+        #[arg(long, value_name = "N", value_parser = parse_status, conflicts_with = "force")]
         #[arg(value_hint = ValueHint::Other, allow_hyphen_values = true)]
         status: Option<u8>,
         #[command(flatten)]
-        to: Recipient,
+        args: ShutdownArgs,
     },
     /// The same as shutdown.
-    Poweroff(Recipient),
+    Poweroff(ShutdownArgs),
     /// Shut the node down, and reboot a machine.
     ///
     /// Like `shutdown`, but sends the signal RTMIN+5. A container just exits.
-    Reboot(Recipient),
+    Reboot(ShutdownArgs),
     /// Shut the node down, and halt a machine.
     ///
     /// Like `shutdown`, but sends the signal RTMIN+3. A container just exits.
-    Halt(Recipient),
+    Halt(ShutdownArgs),
     /// Show the output of units.
     ///
     /// Shows the last lines of each UNIT, oldest first, including those from before a restart. With several units
@@ -302,6 +302,16 @@ pub(crate) struct StatusOptions {
     pub wide: bool,
     #[command(flatten)]
     pub target: Target,
+}
+
+// The arguments of `shutdown`, `poweroff`, `reboot` and `halt`. clap would take a doc comment for their help.
+#[derive(Args, Debug, PartialEq, Eq)]
+pub(crate) struct ShutdownArgs {
+    /// Give each unit only a second to stop. If repeated, kill all units.
+    #[arg(short, long)]
+    pub force: bool,
+    #[command(flatten)]
+    pub to: Recipient,
 }
 
 #[derive(Debug, PartialEq, Eq, Args)]

@@ -58,10 +58,12 @@ pub(super) fn run(arguments: Vec<OsString>, build: &str) -> Result<u8, Error> {
         Command::Reload { units, wait, to, .. } => send_request(Operation::Reload, RequestArgs { units, wait, to }),
         Command::Kill { units, signal, to } => instant_request::kill(&units, signal, &to.target),
         Command::Reexec { wait, to } => reexec::reexec(&to.target, wait.unwrap_or(reexec::DEFAULT_TIMEOUT)),
-        Command::Shutdown { status: Some(status), to } => instant_request::shut_down_with(status, &to.target),
-        Command::Shutdown { status: None, to } | Command::Poweroff(to) => request::shut_down("poweroff", &to.target),
-        Command::Reboot(to) => request::shut_down("reboot", &to.target),
-        Command::Halt(to) => request::shut_down("halt", &to.target),
+        Command::Shutdown { status: Some(status), args } => instant_request::shut_down_with(status, &args.to.target),
+        Command::Shutdown { status: None, args } | Command::Poweroff(args) => {
+            request::shut_down("poweroff", args.force, &args.to.target)
+        }
+        Command::Reboot(args) => request::shut_down("reboot", args.force, &args.to.target),
+        Command::Halt(args) => request::shut_down("halt", args.force, &args.to.target),
         Command::Logs(LogsArgs { units, follow, lines, since, previous, target }) => {
             let count = lines.unwrap_or(if since.is_some() { u64::MAX } else { DEFAULT_LOG_LINES });
             let names = without_duplicates(units);

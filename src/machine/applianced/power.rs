@@ -9,7 +9,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::sync::mpsc;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use log::{info, warn};
 use nix::sys::reboot::RebootMode;
@@ -19,13 +19,11 @@ use base::logging::reason;
 use base::signal::RTMIN;
 use node::{Failure, files, print_text};
 use sys::Errno;
+use units::control::signal::FORCE_SHUTDOWN;
 use units::unit::Goal;
 
 /// How long `reboot -ff` waits for a disk that makes no progress.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Some firmware reports one press on two devices, and PID 1 would take the second request as a sign to hurry.
-const BUTTON_DEBOUNCE: Duration = Duration::from_secs(2);
 
 /// How long a press of the button waits for its line in the log.
 const LOG_TIMEOUT: Duration = Duration::from_secs(5);
@@ -48,11 +46,9 @@ pub fn request(goal: Goal, urgency: Urgency) -> Result<(), Failure> {
         Goal::Reboot => (RTMIN + 5, RebootMode::RB_AUTOBOOT),
     };
 
-    let send = || sys::signal::send(1, signal);
     let result = match urgency {
-        Urgency::Orderly => send(),
-        // Real-time signals queue, and a second request caps PID 1's timeouts.
-        Urgency::Hurried => send().and_then(|()| send()),
+        Urgency::Orderly => sys::signal::send(1, signal),
+        Urgency::Hurried => sys::signal::queue(1, signal, FORCE_SHUTDOWN),
         Urgency::Immediate => {
             sys::machine::power::sync_with_timeout(SYNC_TIMEOUT, &mut |_| {});
             Err(sys::machine::power::reboot_with(mode))
@@ -69,7 +65,6 @@ pub fn request(goal: Goal, urgency: Urgency) -> Result<(), Failure> {
 #[derive(Default)]
 pub struct Buttons {
     devices: BTreeMap<OsString, File>,
-    last_press: Option<Instant>,
 }
 
 impl Buttons {
@@ -114,8 +109,7 @@ impl Buttons {
             }
         });
 
-        if is_pressed && self.last_press.is_none_or(|at| at.elapsed() > BUTTON_DEBOUNCE) {
-            self.last_press = Some(Instant::now());
+        if is_pressed {
             // PID 1 stops this unit at once, so the line is written first. A thread writes it, because a hung disk may
             // block the write.
             let (done, written) = mpsc::channel();

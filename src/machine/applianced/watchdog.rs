@@ -68,7 +68,9 @@ fn feed() -> io::Result<()> {
 /// Feeds the watchdog until the other units have stopped. Pods, or a unit with a long `stop-timeout`, may need more
 /// time than the watchdog allows.
 fn outlast_units(mut device: File) -> io::Result<()> {
-    let is_stopping = |unit: &UnitStatus| unit.name != "watchdog" && unit.state == UnitState::Stopping;
+    // A job that gets its time to finish is still starting.
+    let is_stopping =
+        |unit: &UnitStatus| unit.name != "watchdog" && matches!(unit.state, UnitState::Stopping | UnitState::Starting);
     // PID 1's status file may still be from before the shutdown, so the first read asks for a fresh one.
     let mut status = supervisor::fresh_status();
     let mut ping = Ping::send();

@@ -45,7 +45,7 @@ impl Node {
             unit
         };
         let table = Table { units: (0..count).map(unit).collect() };
-        let options = Options { seed: 1, budget: Duration::from_secs(9), goal: Goal::Exit };
+        let options = Options { seed: 1, budget: Some(Duration::from_secs(9)), goal: Goal::Exit };
         let now = Time::from_nanos(1_000_000_000);
         let machine = Machine::new(table, Vec::new(), options, now);
         let mut node = Node { machine, now, pids: 1, mains: vec![0; count], at: 0 };

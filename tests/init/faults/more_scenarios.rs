@@ -113,12 +113,12 @@ pub const MORE_SCENARIOS: &[Scenario] = &[
         plan: || Plan::new("impatient").table(&format!("{DEAF}stop-timeout = \"60s\"\n")),
         execute: |run| {
             run.wait_for_events("deaf", 1)?;
-            // The second signal shortens the shutdown, and the third one kills all units.
-            for reaction in ["shutting down", "asked again"] {
-                run.signal(libc::SIGTERM);
+            // The second INT shortens the shutdown, and the third one kills all units.
+            for reaction in ["shutting down", "asked to hurry"] {
+                run.signal(libc::SIGINT);
                 run.wait_until("it is heard", |node| node.read("out").contains(reaction))?;
             }
-            run.signal(libc::SIGTERM);
+            run.signal(libc::SIGINT);
             run.end()
         },
         statuses: &[1],

@@ -6,6 +6,7 @@
 //! Tags: host, loop, guest
 
 use clusteros_init::base::signal::RTMIN;
+use clusteros_init::units::control::signal::FORCE_SHUTDOWN;
 use kit::need;
 use kit::{Plan, SOON, wait_until};
 
@@ -48,26 +49,86 @@ fn a_stopped_service_ends_too() {
     kit::assert_contains(node.read("events"), "bye");
 }
 
+/// `db` ends its stop when the file `go` exists.
+const SLOW_DB: &str = r#"
+[unit.db]
+exec = ["sh", "-c", "trap 'until [ -e @/go ]; do sleep 0.02; done; echo saved >> @/events; exit' TERM; echo up >> @/events; while :; do sleep 0.02; done"]
+stop-timeout = "60s"
+"#;
+
 #[test]
-fn a_third_term_kills_at_once() {
+fn asking_twice_is_asking_once() {
     need!(kit::no_namespaces());
-    let table = "[unit.deaf]\nexec = [\"sh\", \"-c\", \"trap '' TERM; echo up > @/events; while :; do sleep 1; done\"]\nstop-timeout = \"60s\"\n";
-    let mut node = Plan::new("third").table(table).start();
+    let web = r#"unit.web = { exec = ["sleep", "1000"], needs = ["db"], finish = ["sh", "-c", "kill -INT 1"] }"#;
+    let mut node = Plan::new("twice").table(&[web, SLOW_DB].concat()).start();
+    node.wait_for("events", "up");
+    node.running("web");
+
+    node.signal(RTMIN + 4);
+    node.wait_for("out", "stopping db");
+    node.wait_for("out", "(INT)");
+    // One INT from outside is a runtime's `STOPSIGNAL`.
+    for signal in [libc::SIGINT, libc::SIGTERM, libc::SIGQUIT, libc::SIGPWR, RTMIN + 3, RTMIN + 4, RTMIN + 5] {
+        node.signal(signal);
+    }
+    node.wait_for("out", "RTMIN+5");
+    std::fs::write(node.dir.join("go"), "").unwrap();
+
+    assert_eq!(node.end(), 0);
+    kit::assert_contains(node.read("events"), "saved");
+    kit::assert_lacks(node.read("out"), "hurry");
+}
+
+#[test]
+fn a_second_ctrl_c_hurries_and_a_further_force_kills_at_once() {
+    need!(kit::no_namespaces());
+    let mut node = Plan::new("third").table(SLOW_DB).start();
     node.wait_for("events", "up");
 
-    node.signal(libc::SIGTERM);
-    node.wait_for("out", "stopping deaf");
-    // After the second request PID 1 waits only one more second. So the test pauses PID 1, to make the second and the
-    // third request pending together. They are different signals, because the kernel would merge two TERMs.
+    node.signal(libc::SIGINT);
+    node.wait_for("out", "stopping db");
+    // A hurried shutdown waits only one more second. So the test pauses PID 1, to make both signals pending together.
     node.pause();
     node.signal(libc::SIGINT);
-    node.signal(libc::SIGTERM);
+    clusteros_init::sys::signal::queue(node.pid, RTMIN + 4, FORCE_SHUTDOWN).unwrap();
     node.resume();
 
     assert_eq!(node.end(), 1);
-    let out = node.read("out");
-    assert!(out.contains("asked a third time"), "{out}");
-    assert!(out.contains("deaf gently: the shutdown does not wait"), "{out}");
+    kit::assert_contains(node.read("out"), "asked again to hurry");
+    kit::assert_contains(node.read("out"), "db gently: the shutdown does not wait");
+}
+
+#[test]
+fn initctl_hurries_a_shutdown_with_force() {
+    need!(kit::no_namespaces());
+    let script = format!(
+        "until [ -e @/events ]; do sleep 0.02; done; {} shutdown --force",
+        kit::beside_init("initctl").display()
+    );
+    let asker = format!("[unit.asker]\nexec = [\"sh\", \"-c\", \"{script}; exec sleep 1000\"]\n");
+    let mut node = Plan::new("force").table(&[SLOW_DB, &asker].concat()).start();
+
+    assert_eq!(node.end(), 1);
+    kit::assert_contains(node.read("out"), "asked to hurry");
+}
+
+/// Like a JVM beside nginx, the helper catches the stop signal of its unit, and continues.
+#[test]
+fn a_process_that_outlives_another_stop_signal_gets_term() {
+    need!(kit::no_namespaces());
+    let table = r#"
+[unit.web]
+exec = ["sh", "-c", "sh -c \"$HELPER\" & trap exit USR1; while :; do sleep 0.02; done"]
+env = { HELPER = "trap : USR1; trap 'echo saved >> @/events; exit' TERM; echo up >> @/events; while :; do sleep 0.02; done" }
+stop-signal = "USR1"
+stop-timeout = "2s"
+"#;
+    let mut node = Plan::new("jvm").table(table).start();
+    node.wait_for("events", "up");
+
+    node.signal(libc::SIGTERM);
+    assert_eq!(node.end(), 0);
+    kit::assert_contains(node.read("events"), "saved");
 }
 
 #[test]

@@ -158,7 +158,7 @@ fn a_finish_command_that_hangs_is_killed() {
     node.wait_state("a", "up");
 
     kit::kill(node.unit_pid("a").expect("its pid"), libc::SIGKILL);
-    let killed = "unable to wait for the finish command of a: it is not done within 200 ms; killing it";
+    let killed = "unable to run the finish command of a: it takes too long";
     node.wait_for("out", killed);
     node.wait_for("runs", "run\nrun\n");
 

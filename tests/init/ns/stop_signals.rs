@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use clusteros_init::units::control::signal::FORCE_SHUTDOWN;
 use kit::need;
 use kit::{Node, Plan};
 
@@ -198,7 +199,7 @@ fn the_orphans_of_a_stopped_command_have_as_long_as_the_runtime_waits() {
 #[test]
 fn a_second_term_is_forwarded_and_only_ctrl_c_hurries() {
     need!(kit::no_namespaces());
-    let command = format!("trap '' INT; {SLOW}");
+    let command = format!("trap 'echo INT >>@/got' INT; {SLOW}");
     let mut node = Plan::new("twice").arguments(&["--kill-after", "1h", "sh", "-c", &command]).start();
     node.wait_for("got", "up");
 
@@ -206,6 +207,9 @@ fn a_second_term_is_forwarded_and_only_ctrl_c_hurries() {
         node.signal(libc::SIGTERM);
         node.wait_for("got", expected);
     }
+    // One INT from outside is a runtime's `STOPSIGNAL`.
+    node.signal(libc::SIGINT);
+    node.wait_for("got", "INT");
     assert!(!node.read("out").contains("warning"), "{}", node.read("out"));
 
     node.signal(libc::SIGINT);
@@ -226,7 +230,7 @@ fn a_refused_signal_to_the_command_is_logged_once() {
     node.wait_for("out", REFUSAL);
     node.signal(libc::SIGTERM);
     node.wait_for("out", "is still there");
-    node.signal(libc::SIGINT);
+    clusteros_init::sys::signal::queue(node.pid, libc::SIGTERM, FORCE_SHUTDOWN).unwrap();
     node.end();
     assert_eq!(node.read("out").matches(REFUSAL).count(), 1, "{}", node.read("out"));
 }

@@ -11,6 +11,7 @@ mod kill_and_status;
 mod scenario;
 mod set_up;
 mod stop_settings;
+mod stop_times;
 mod success;
 
 use std::time::Duration;
@@ -238,7 +239,7 @@ fn a_finish_command_runs_after_each_end() {
     scenario.at(40_000).tick().exec("b");
 
     // The finish command hangs, and is killed.
-    scenario.at(50_000).exit("b", 1).tick().killed_finish("b").exec("b");
+    scenario.at(50_000).exit("b", 1).tick().tick().killed_finish("b").exec("b");
 
     // A stopped unit also runs its finish command. The unit that it binds to stops only after that.
     scenario.at(60_000).handle(Event::Shutdown(Goal::Exit)).killed("b", SIGTERM).exit_finish("b", 0);
@@ -283,7 +284,7 @@ fn a_stop_command_knows_what_the_stop_is_for() {
 
     // A shutdown runs the stop command of the unit `node` (the drain) first. Each later stop has less time left.
     scenario.at(400_000).handle(Event::Shutdown(Goal::Exit)).at(420_000).exit_stop("node", 0);
-    scenario.at(421_000).exit_stop("k3s", 0).at(425_000).exit("k3s", 0).at(426_000).handle(Event::Shutdown(Goal::Exit));
+    scenario.at(421_000).exit_stop("k3s", 0).at(425_000).exit("k3s", 0).at(426_000).handle(Event::Hurry);
     scenario.exit_stop("pods", 0);
 
     scenario.assert_golden("stopping");
@@ -303,9 +304,7 @@ fn a_done_unit_stays_done_while_its_finish_command_runs() {
         .handle(Event::Request(Request { unit: UnitId(0), wish: Operation::Restart }))
         .killed("bound", SIGTERM);
     scenario.exec("done").exit("done", 1);
-    for _ in 0..3 {
-        scenario.handle(Event::Shutdown(Goal::Exit));
-    }
+    scenario.handle(Event::Shutdown(Goal::Exit)).handle(Event::Hurry).handle(Event::Hurry);
     scenario.killed_finish("done");
 
     scenario.assert_golden("finish-done");
@@ -450,24 +449,24 @@ fn a_deaf_unit_is_killed_and_a_stuck_one_is_left_behind() {
     scenario.assert_golden("deaf-and-stuck");
 }
 
-/// A second request to shut down shortens the stop timeouts, and a third one kills the remaining units.
 #[test]
-fn asking_again_hurries_and_a_third_time_kills() {
+fn asking_again_changes_nothing_but_hurrying_shortens_and_then_kills() {
     let mut scenario = Scenario::new(vec![unit("a"), unit("b")]);
     scenario.exec("a").exec("b");
     scenario.at(1_000).handle(Event::Shutdown(Goal::Exit));
-    scenario.at(1_100).handle(Event::Shutdown(Goal::Exit));
+    scenario.at(1_050).handle(Event::Shutdown(Goal::Exit)).handle(Event::Shutdown(Goal::Exit));
+    scenario.at(1_100).handle(Event::Hurry);
     scenario.at(1_200).killed("a", SIGTERM);
-    scenario.at(1_300).handle(Event::Shutdown(Goal::Exit)).killed("b", SIGKILL);
+    scenario.at(1_300).handle(Event::Hurry).killed("b", SIGKILL);
     scenario.assert_golden("hurry");
 }
 
 #[test]
-fn after_a_second_request_each_unit_has_a_second_to_stop() {
+fn in_a_hurried_shutdown_each_unit_has_a_second_to_stop() {
     let mut scenario = Scenario::new(vec![unit("a"), Unit { needs: vec![need(0)], ..unit("b") }]);
     scenario.exec("a").exec("b");
     scenario.at(1_000).handle(Event::Shutdown(Goal::Exit));
-    scenario.at(1_100).handle(Event::Shutdown(Goal::Exit)).tick().killed("b", SIGKILL).at(2_900).killed("a", SIGTERM);
+    scenario.at(1_100).handle(Event::Hurry).tick().killed("b", SIGKILL).at(2_900).killed("a", SIGTERM);
     scenario.assert_golden("hurry-in-order");
 }
 
@@ -945,7 +944,7 @@ fn a_stop_command_that_hangs_is_no_reason_to_kill() {
     let stop = Some(vec!["wait".to_owned()]);
     let mut scenario = Scenario::new(vec![Unit { stop, stop_timeout: Duration::from_secs(3), ..unit("a") }]);
     scenario.exec("a").at(10).handle(Event::Request(Request { unit: UnitId(0), wish: Operation::Stop })).exec_stop("a");
-    scenario.tick().killed_stop("a").at(5_000).exit("a", 0).assert_golden("stop-command-hangs");
+    scenario.tick().tick().killed_stop("a").at(8_000).exit("a", 0).assert_golden("stop-command-hangs");
 }
 
 #[test]
@@ -961,7 +960,7 @@ fn at_the_end_of_the_node_a_stop_command_leaves_time_for_its_service() {
     let stop = Some(vec!["wait".to_owned()]);
     let mut scenario = Scenario::new(vec![Unit { stop, stop_timeout: Duration::from_secs(90), ..unit("a") }]);
 
-    scenario.exec("a").at(10).handle(Event::Shutdown(Goal::Exit)).exec_stop("a").tick();
+    scenario.exec("a").at(10).handle(Event::Shutdown(Goal::Exit)).exec_stop("a").tick().tick();
 
     // The shell exits before the killed stop command does, and the service still runs.
     scenario

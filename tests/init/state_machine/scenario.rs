@@ -37,8 +37,16 @@ impl Scenario {
 
     /// Like [`Scenario::new`], with this shutdown goal.
     pub fn with_goal(units: Vec<Unit>, goal: Goal) -> Scenario {
+        Scenario::with_options(units, Options { seed: 7, budget: Some(Duration::from_secs(60)), goal })
+    }
+
+    /// Like [`Scenario::with_goal`], as PID 1 runs without `--budget`.
+    pub fn without_budget(units: Vec<Unit>, goal: Goal) -> Scenario {
+        Scenario::with_options(units, Options { seed: 7, budget: None, goal })
+    }
+
+    fn with_options(units: Vec<Unit>, options: Options) -> Scenario {
         let names = units.iter().map(|unit| unit.name.clone()).collect();
-        let options = Options { seed: 7, budget: Duration::from_secs(60), goal };
         let machine = Machine::new(Table { units }, Vec::new(), options, Time::ZERO);
         let mut scenario = Scenario {
             machine,
@@ -369,6 +377,7 @@ impl Scenario {
                 };
                 format!("look what is left of {} and group {}{asked}", self.names[unit.index()], group.0)
             }
+            Action::TerminateLeftovers { group, .. } => format!("SIGTERM to what is left of group {}", group.0),
             Action::KillLeftovers { group, .. } => format!("kill what is left of group {}", group.0),
             Action::KillCgroup { unit } => format!("kill the cgroup of {}", self.names[unit.index()]),
             Action::Forget { unit } => format!("forget {}", self.names[unit.index()]),
@@ -407,6 +416,7 @@ impl Scenario {
                     self.machine.handle(self.now, Event::LeftoversFound { unit, left: self.group_survives, new_main });
                 }
                 Action::Signal { .. }
+                | Action::TerminateLeftovers { .. }
                 | Action::KillLeftovers { .. }
                 | Action::KillCgroup { .. }
                 | Action::Forget { .. }

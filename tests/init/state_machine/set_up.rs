@@ -76,7 +76,7 @@ fn jobs_services_and_oneshots_that_cannot_start_are_awaited_for_thirty_seconds()
     let broken = Unit { restart: Restart::Never, ..oneshot("broken") };
     let blocked = Unit { needs: vec![need(2)], ..oneshot("blocked") };
     let mut scenario = with_command(vec![job, slow("web"), broken, blocked]);
-    scenario.exit("broken", 1).tick().exit("main", 0).killed("job", SIGTERM).killed("web", SIGTERM);
+    scenario.exit("broken", 1).tick().exit("main", 0).killed("web", SIGTERM).tick().killed("job", SIGTERM);
     scenario.assert_halted_with(Goal::Exit, 0).assert_golden("set-up-none");
 }
 

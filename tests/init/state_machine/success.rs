@@ -122,7 +122,7 @@ fn stop_timeouts_beyond_the_shutdown_budget_cause_a_warning() {
     let unit = |name: &str, seconds| Unit { stop_timeout: Duration::from_secs(seconds), ..unit(name) };
     // The warning that the shutdown budget, in seconds, is too short for these units.
     let warning = |units: Vec<Unit>, budget, goal| {
-        let options = Options { seed: 1, budget: Duration::from_secs(budget), goal };
+        let options = Options { seed: 1, budget: Some(Duration::from_secs(budget)), goal };
         clusteros_init::units::unit::Machine::new(Table { units }, Vec::new(), options, Time::ZERO).budget_warning()
     };
     let off = Unit { enabled: false, ..unit("off", 90) };

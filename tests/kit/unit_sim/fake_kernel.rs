@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use units::unit::{
-    Errno, Event, ExitReason, Kind, NewMainProcess, Notice, Pid, Ready, Restart, Role, Signal, SignalScope, SpawnError,
-    Table, Target, Time, UnitId,
+    Errno, Event, ExitReason, Kill, Kind, NewMainProcess, Notice, Pid, Ready, Restart, Role, Signal, SignalScope,
+    SpawnError, Table, Target, Time, UnitId,
 };
 
 use super::tables::HARMLESS_SIGNALS;
@@ -67,6 +67,10 @@ pub struct Process {
     pub spawned_at: Time,
     /// It has received a signal that asks it to stop.
     pub asked: bool,
+    /// The end of its `stop-timeout`, which begins at the stop signal, or at the start of a `stop` or `finish` command.
+    timeout_at: Option<Time>,
+    /// It has received SIGTERM, or the SIGABRT of its watchdog.
+    terminated: bool,
     /// It was the main process, and has named another one.
     pub former: bool,
     /// It survived a stop of its unit that did not cover the whole cgroup, and the unit has not run since.
@@ -115,6 +119,8 @@ pub struct FakeKernel {
     pub resource_failure: Vec<bool>,
     /// The first process of a unit that got SIGKILL without an earlier request to stop.
     pub killed_unasked: Option<i32>,
+    /// Describes the first signal that has cut a timeout short, or the first SIGKILL without a SIGTERM.
+    pub early_kill: Option<String>,
     random: RandomSource,
     last_pid: i32,
 }
@@ -132,6 +138,7 @@ impl FakeKernel {
             calm: false,
             resource_failure: vec![false; units],
             killed_unasked: None,
+            early_kill: None,
             random,
             last_pid: 1,
         }
@@ -181,6 +188,9 @@ impl FakeKernel {
             triggered: false,
             spawned_at: now,
             asked: false,
+            timeout_at: matches!(role, Role::Stop | Role::Finish)
+                .then(|| now + self.table.units[id.index()].stop_timeout),
+            terminated: false,
             former: false,
             spared: false,
             actions: Vec::new(),
@@ -264,6 +274,18 @@ impl FakeKernel {
             self.deliver(now, leader.0, signal);
         }
         self.signal_group(now, leader, signal, None);
+    }
+
+    /// Sends SIGTERM to the processes that the main process of `id` has left behind.
+    pub fn terminate_leftovers(&mut self, now: Time, id: UnitId, group: Pid) {
+        self.signal_rest(now, group, Signal::TERM);
+        if self.table.units[id.index()].kill == Kill::Cgroup {
+            let is_leftover = |process: &Process| process.cgroup == Some(id) && process.unit.is_none();
+            let pids: Vec<i32> = self.processes.iter().filter(|(_, p)| is_leftover(p)).map(|(pid, _)| *pid).collect();
+            for pid in pids {
+                self.deliver(now, pid, Signal::TERM);
+            }
+        }
     }
 
     /// Delivers a signal to the members of a group, except the leader and `but`.
@@ -350,6 +372,7 @@ impl FakeKernel {
         let former_unit = before.unit.take();
         let watchdog = before.watchdog;
         let fed = before.fed;
+        let (timeout_at, terminated) = (before.timeout_at, before.terminated);
         let exit_time = now + self.short_delay();
         let Some(before) = self.processes.get_mut(&old.0) else { return };
         before.actions = vec![(exit_time, ProcessAction::Exit(0))];
@@ -361,6 +384,9 @@ impl FakeKernel {
         next.execed = true;
         next.watchdog = watchdog;
         next.fed = fed;
+        // A stop in progress continues with its timeout.
+        next.timeout_at = timeout_at;
+        next.terminated = terminated;
         if next.watchdog.is_some() {
             next.actions.push((now + Duration::from_micros(1), ProcessAction::Feed));
         }
@@ -385,6 +411,22 @@ impl FakeKernel {
             self.killed_unasked.get_or_insert(pid);
         }
 
+        let unit = process.unit.map(|unit| &self.table.units[unit.index()]).filter(|unit| !unit.last);
+        if let (Some(unit), false, false) = (unit, is_harmless || has_ended, process.role == Role::Probe) {
+            let is_early = process.timeout_at.is_some_and(|at| now < at);
+            process.timeout_at.get_or_insert(now + unit.stop_timeout);
+            let fault = match signal {
+                Signal::KILL if is_early => Some("is killed before its timeout"),
+                Signal::KILL if !process.terminated && unit.supervisor.is_none() => Some("is killed without a SIGTERM"),
+                Signal::TERM if is_early && !process.terminated => Some("gets SIGTERM before its timeout"),
+                _ => None,
+            };
+            if let Some(fault) = fault {
+                self.early_kill.get_or_insert(format!("pid {pid} of {} {fault}", unit.name));
+            }
+        }
+
+        process.terminated |= signal == Signal::TERM || signal == Signal::ABRT;
         process.asked |= !is_harmless;
         if has_ended || process.stuck || is_harmless {
             return;
@@ -629,6 +671,8 @@ impl FakeKernel {
                 triggered: false,
                 spawned_at: now,
                 asked,
+                timeout_at: None,
+                terminated: false,
                 former: false,
                 spared: false,
                 term_delay,

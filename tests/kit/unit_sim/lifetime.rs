@@ -24,6 +24,10 @@ const RECOVERY_TIMEOUT: Duration = Duration::from_secs(900);
 const REQUEST_PERIOD: Duration = Duration::from_secs(60);
 /// Time that a shutdown may take beyond its budget: the last kill (10 s), orphans (5 s + 2 s), logd (2 s + 2 s).
 const SHUTDOWN_SLACK: Duration = Duration::from_secs(25);
+/// The longest stop of a generated unit: the time of a job, all steps with their SIGTERM and SIGKILL, and an extension.
+const LONGEST_STOP: Duration = Duration::from_secs(200);
+/// Without a budget, every unit of a container begins to stop within this time.
+const SIGNAL_WINDOW: Duration = Duration::from_secs(9);
 
 /// One lifetime: the state machine, the simulated processes, and what the checks must remember.
 pub struct Lifetime {
@@ -33,11 +37,13 @@ pub struct Lifetime {
     /// The state machine's next deadline, read after the last event.
     deadline: Option<Time>,
     pub shutdown_at: Option<Time>,
-    /// The number of requests for a shutdown so far. The third one kills all units.
+    /// The number of requests for a shutdown so far.
     pub shutdowns: u32,
+    /// How often the owner has hurried the shutdown. The second time kills all units.
+    hurries: u32,
     /// By unit: whether it was stopping at the first request for a shutdown.
     pub was_stopping: Vec<bool>,
-    pub budget: Duration,
+    budget: Option<Duration>,
     /// By unit: whether it is ready, according to the delivered events.
     pub up: Vec<bool>,
     /// By unit: whether its main process has ended and its `finish` command must still run.
@@ -109,7 +115,8 @@ fn run_lifetime(mut random: RandomSource, seed: u64, trace: bool, resumer: Resum
     }
 
     let count = table.units.len();
-    let budget = Duration::from_millis(500 + random.below(60_000));
+    let millis = 500 + random.below(60_000);
+    let budget = millis.is_multiple_of(2).then(|| Duration::from_millis(millis));
     let now = Time::from_nanos(1 + random.below(1_000_000_000));
     let options = Options { seed, budget, goal: Goal::Exit };
 
@@ -120,6 +127,7 @@ fn run_lifetime(mut random: RandomSource, seed: u64, trace: bool, resumer: Resum
         deadline: None,
         shutdown_at: None,
         shutdowns: 0,
+        hurries: 0,
         was_stopping: Vec::new(),
         budget,
         up: vec![false; count],
@@ -287,7 +295,9 @@ impl Lifetime {
                 self.event(Event::Forwarded(Signal(libc::SIGWINCH)))?;
                 // A shutdown is requested at times during the storm, and more often while one is already running.
                 if (!self.kernel.calm && random.chance(8)) || (self.shutdowns > 0 && random.chance(30)) {
-                    self.event(Event::Shutdown(random.pick(&[Goal::Exit, Goal::PowerOff, Goal::Reboot])))?;
+                    let goal = random.pick(&[Goal::Exit, Goal::PowerOff, Goal::Reboot]);
+                    let hurries = self.shutdowns > 0 && goal == Goal::Reboot;
+                    self.event(if hurries { Event::Hurry } else { Event::Shutdown(goal) })?;
                     next_request = self.now + Duration::from_millis(random.below(3_000));
                 }
             }
@@ -301,6 +311,7 @@ impl Lifetime {
 
             self.event(Event::Tick)?;
             self.check_shutdown_time()?;
+            self.check_signal_window()?;
             self.check_leftovers()?;
         }
 
@@ -351,8 +362,10 @@ impl Lifetime {
                 }
                 None
             }
-            // With `supervisor`, a repeated request does not hurry the shutdown, so it is not counted.
-            Event::Shutdown(_) if self.shutdowns > 0 && self.has_supervisor() => None,
+            Event::Hurry => {
+                self.hurries += 1;
+                None
+            }
             Event::Shutdown(_) => {
                 self.record_shutdown();
                 None
@@ -580,13 +593,20 @@ impl Lifetime {
             self.record_action(&action);
             let kills_group = self.is_kill_of_group(&action);
             self.perform(action)?;
-            let forced = self.shutdowns >= 3 || self.over_budget();
+            let forced = self.is_forced();
             let killed = self.kernel.killed_unasked.take();
             if let Some(pid) = killed
                 && !forced
                 && !kills_group
             {
                 return Err(format!("pid {pid} is killed, and was not asked to end before"));
+            }
+
+            let owner_limits_time = self.hurries > 0 || (self.shutdowns > 0 && self.budget.is_some());
+            if let Some(fault) = self.kernel.early_kill.take()
+                && !owner_limits_time
+            {
+                return Err(fault);
             }
         }
 
@@ -639,6 +659,7 @@ impl Lifetime {
                     self.record_background(unit);
                 }
             }
+            Action::TerminateLeftovers { unit, group } => self.kernel.terminate_leftovers(self.now, unit, group),
             Action::KillLeftovers { group, .. } => self.kernel.signal_rest(self.now, group, Signal::KILL),
             Action::KillCgroup { unit } => {
                 self.check_kill(unit)?;
@@ -792,11 +813,14 @@ impl Lifetime {
         if tables::HARMLESS_SIGNALS.contains(&signal) {
             return Ok(());
         }
-        if tables::STOP_SIGNALS.contains(&signal) && self.started(id).is_some_and(|unit| unit.stop_signal != signal) {
+        // The fake kernel checks the time of the SIGTERM that follows a timeout.
+        let is_after_timeout = signal == Signal::TERM && (process.asked || process.role != Role::Main);
+        let is_other_signal = self.started(id).is_some_and(|unit| unit.stop_signal != signal);
+        if tables::STOP_SIGNALS.contains(&signal) && is_other_signal && !is_after_timeout {
             return Err(format!("{} is stopped by {signal:?}, and was started with another", unit.name));
         }
 
-        let forced = self.shutdowns >= 3 || self.over_budget();
+        let forced = self.is_forced();
         // In an orderly shutdown, a unit is stopped only after all units that depend on it.
         if self.shutdowns > 0 && process.zombie.is_none() && process.role == Role::Main && !forced && !unit.last {
             for (at, other) in self.kernel.table.units.iter().enumerate() {
@@ -810,7 +834,10 @@ impl Lifetime {
 
                 let Some(Pid(running)) = self.kernel.process_of(UnitId(at as u16), Role::Main) else { continue };
                 let process = &self.kernel.processes[&running];
-                if process.zombie.is_none() && !process.stuck && !self.was_stopping[id.index()] {
+                // Without a budget, a unit stops beside one whose turn is over.
+                let has_had_turn =
+                    self.budget.is_none() && (self.state(&other.name) == "stopping" || other.schedule.is_some());
+                if process.zombie.is_none() && !process.stuck && !self.was_stopping[id.index()] && !has_had_turn {
                     return Err(format!("{} is stopped before {}", unit.name, other.name));
                 }
             }
@@ -881,7 +908,33 @@ impl Lifetime {
 
     /// Whether the time budget of the shutdown is used up.
     pub fn over_budget(&self) -> bool {
-        self.shutdown_at.is_some_and(|at| self.now >= at + self.budget)
+        self.shutdown_at.zip(self.budget).is_some_and(|(at, budget)| self.now >= at + budget)
+    }
+
+    /// Whether the shutdown kills without waiting.
+    pub fn is_forced(&self) -> bool {
+        self.hurries >= 2 || self.over_budget()
+    }
+
+    /// Checks that a runtime that waits for 10 s sees the stop of every unit begin, unless the owner has set a budget.
+    fn check_signal_window(&self) -> Result<(), String> {
+        let is_over = self.shutdown_at.is_some_and(|at| self.now >= at + SIGNAL_WINDOW);
+        if !is_over || self.budget.is_some() || self.hurries > 0 {
+            return Ok(());
+        }
+
+        for (pid, process) in &self.kernel.processes {
+            let (Some(id), Role::Main, None) = (process.unit, process.role, process.zombie) else { continue };
+            let unit = &self.kernel.table.units[id.index()];
+            let is_stopping = matches!(self.state(&unit.name), "stopping" | "stuck");
+            // With a raised `stop-timeout`, a job and a `stop` command delay the signal to their own unit.
+            let is_raised = unit.stop_timeout > Duration::from_secs(10);
+            let is_in_time = process.asked || (is_raised && (is_stopping || unit.schedule.is_some()));
+            if !is_in_time && !unit.last {
+                return Err(format!("{} (pid {pid}) has had no stop signal after {SIGNAL_WINDOW:?}", unit.name));
+            }
+        }
+        Ok(())
     }
 
     /// Checks that all units have ended before the remaining processes are killed.
@@ -899,7 +952,7 @@ impl Lifetime {
     /// Checks that a shutdown does not exceed its timeout.
     fn check_shutdown_time(&self) -> Result<(), String> {
         let Some(at) = self.shutdown_at else { return Ok(()) };
-        let limit = self.budget + SHUTDOWN_SLACK;
+        let limit = self.budget.unwrap_or(SIGNAL_WINDOW + LONGEST_STOP) + SHUTDOWN_SLACK;
         if self.now.since(at) > limit && !self.halted {
             return Err(format!("still not down {limit:?} after the shutdown: {:?}", self.machine.views(self.now)));
         }

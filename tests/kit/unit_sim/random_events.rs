@@ -15,7 +15,9 @@ use crate::random_source::RandomSource;
 pub fn run_random_events(mut random: RandomSource) -> Result<(), String> {
     let seed = random.number();
     let table = tables::table(&mut random);
-    let options = Options { seed, budget: Duration::from_millis(random.below(20_000)), goal: Goal::Exit };
+    let millis = random.below(20_000);
+    let options =
+        Options { seed, budget: millis.is_multiple_of(2).then(|| Duration::from_millis(millis)), goal: Goal::Exit };
     let mut now = Time::ZERO;
     let mut machine = Machine::new(table, Vec::new(), options, now);
     let mut halts = 0;
@@ -52,6 +54,7 @@ pub fn run_random_events(mut random: RandomSource) -> Result<(), String> {
                 | Action::Signal { .. }
                 | Action::KillCgroup { .. }
                 | Action::FindLeftovers { .. }
+                | Action::TerminateLeftovers { .. }
                 | Action::KillLeftovers { .. }
                 | Action::Sweep { .. }
                 | Action::Forget { .. }
@@ -151,6 +154,7 @@ fn event(random: &mut RandomSource) -> Event {
         11 if random.chance(10) => {
             Event::Shutdown(random.pick(&[Goal::Exit, Goal::Halt, Goal::Reboot, Goal::PowerOff]))
         }
+        11 if random.chance(10) => Event::Hurry,
         11 if random.chance(3) => Event::ShutdownWith(random.number() as u8),
         11 => Event::Kill { unit: unit(random), signal: Signal(random.below(64) as i32 + 1) },
         12 => Event::Swept { left: random.below(3) as usize },

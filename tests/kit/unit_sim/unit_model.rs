@@ -68,12 +68,6 @@ fn may_give_up(unit: &Unit) -> bool {
 }
 
 impl Lifetime {
-    /// Whether a unit of the last table has `supervisor`.
-    pub fn has_supervisor(&self) -> bool {
-        let is_listed = |unit: &&Unit| self.names_now.is_empty() || self.names_now.contains(&unit.name);
-        self.kernel.table.units.iter().filter(is_listed).any(|unit| unit.supervisor.is_some())
-    }
-
     /// Whether `action` is the SIGKILL of `kill-group`, which also reaches processes that got no stop signal.
     pub fn is_kill_of_group(&self, action: &Action) -> bool {
         let Action::Signal { target, signal: Signal::KILL } = action else { return false };
@@ -331,7 +325,7 @@ impl Lifetime {
     /// Checks at the end of the node that every required `stop` command has run.
     pub fn check_stop_commands_ran(&self) -> Result<(), String> {
         let left = |unit: &&Unit| self.model.get(&unit.name).is_some_and(|model| model.stop_command_due);
-        let forced = self.shutdowns >= 3 || self.over_budget();
+        let forced = self.is_forced();
         match self.kernel.table.units.iter().find(left) {
             Some(unit) if !forced => Err(format!("the node ends, and the stop command of {} did not run", unit.name)),
             _ => Ok(()),

@@ -124,7 +124,7 @@ server_waits() {
 interrupt() {
     local pid
     pid=$(pid1 2) || return
-    kill -TERM "$pid" || return
+    kill -INT "$pid" || return
     within "$generous" app_has_written 2 db2 '[0-9]*' || return
     kill "-$1" "$pid" || return
     # This wait is shorter than the grace period of db2.
@@ -147,6 +147,6 @@ check grace-an-agent-waits-for-its-database agent_waits
 check grace-killed-pods-are-a-finding kills_are_reported
 check grace-the-only-server-waits-for-both-databases server_waits
 [ "$failed" = 0 ] || return
-check grace-a-second-request-hurries interrupt TERM db2-0
+check grace-a-second-ctrl-c-hurries interrupt INT db2-0
 check grace-the-runtimes-kill-is-a-finding interrupt KILL 'db2-0 db2-0'
 check grace-workloads-are-removed remove_workloads

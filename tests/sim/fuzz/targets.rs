@@ -118,7 +118,7 @@ pub fn table(bytes: &[u8]) {
 
 /// A state machine with this table.
 fn machine(table: Table) -> Machine {
-    let options = Options { seed: 0, budget: Duration::from_secs(9), goal: Goal::Exit };
+    let options = Options { seed: 0, budget: Some(Duration::from_secs(9)), goal: Goal::Exit };
     Machine::new(table, Vec::new(), options, Time::ZERO)
 }
 

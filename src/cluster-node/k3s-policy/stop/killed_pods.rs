@@ -1,6 +1,6 @@
 //! The pods that a stop has killed, as `killed-pods.json` stores them.
 //!
-//! A shutdown may itself be killed, by a second request or by the container's runtime. So it first records every
+//! A shutdown may itself be killed, by force or by the container's runtime. So it first records every
 //! running pod as cut short, and then removes each one that exits. The pods that are still recorded at the next boot
 //! are reported as killed.
 
@@ -118,8 +118,7 @@ impl Stop {
             Cause::CutShort => (
                 "cut-short",
                 "was hurried or cut short, and killed pods before the end of their grace period",
-                "check their data, and let a stop finish: a second request hurries it, and a container needs a long \
-                 --budget and --stop-timeout",
+                "check their data, and let a stop finish: do not force it, and give a container a long --stop-timeout",
             ),
         };
 

@@ -32,8 +32,8 @@ const MAX_DRAIN_RESERVE: Duration = Duration::from_secs(2);
 const MAX_CLEANUP_RESERVE: Duration = Duration::from_secs(4);
 /// How much of the budget an undelayed drain and the stop of k3s usually take together.
 const USUAL_DRAIN_TIME: Duration = Duration::from_secs(10);
-/// PID 1's budget in a container, without `--budget`.
-const DEFAULT_CONTAINER_BUDGET: Duration = Duration::from_secs(9);
+/// In a container without `--budget`, PID 1 stops k3s this long after it has started the drain.
+const DRAIN_TURN: Duration = Duration::from_millis(4500);
 
 /// The time that a `stop` command may take, and whether the node shuts down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,6 +58,16 @@ impl StopBudget {
     #[must_use]
     pub fn with_drain_timeout(self, timeout: Duration) -> StopBudget {
         StopBudget { timeout: timeout.min(self.within), ..self }
+    }
+
+    /// Limits the drain of a container to the time in which k3s still runs. `command_line` is `/proc/1/cmdline`. The
+    /// pods that are left get their grace period from `k3s-pods`.
+    #[must_use]
+    pub fn for_drain_in_container(self, command_line: &str) -> StopBudget {
+        if !self.shutdown || !is_our_init(command_line) || budget(command_line).is_some() {
+            return self;
+        }
+        StopBudget { within: self.within.min(DRAIN_TURN), timeout: self.timeout.min(DRAIN_TURN), ..self }
     }
 
     /// Whether the node shuts down.
@@ -93,14 +103,12 @@ pub struct ContainerLimit(Duration);
 
 impl ContainerLimit {
     /// Derives it from `/proc/1/cmdline`. The container runtime's own stop timeout is not visible in the container, so
-    /// PID 1's `--budget` is used instead. `None` if the budget is long enough, or if PID 1 is another program.
+    /// PID 1's `--budget` is used instead. `None` if there is none or a long one, or if PID 1 is another program.
     pub fn of(command_line: &str) -> Option<ContainerLimit> {
-        let words: Vec<&str> = command_line.split('\0').take_while(|word| *word != "--").collect();
-        if !words.first()?.ends_with("clusteros-init") {
+        if !is_our_init(command_line) {
             return None;
         }
-
-        let budget = (0..words.len()).rev().find_map(|at| budget_at(&words, at)).unwrap_or(DEFAULT_CONTAINER_BUDGET);
+        let budget = budget(command_line)?;
 
         // PID 1 gives the pods' unit half of what the drain leaves, and a part of that is reserved for the cleanup.
         let limit = (budget.saturating_sub(USUAL_DRAIN_TIME) / 2).saturating_sub(MAX_CLEANUP_RESERVE);
@@ -127,6 +135,16 @@ impl ContainerLimit {
     }
 }
 
+fn is_our_init(command_line: &str) -> bool {
+    command_line.split('\0').next().is_some_and(|program| program.ends_with("clusteros-init"))
+}
+
+/// The value of the last `--budget` among PID 1's own options.
+fn budget(command_line: &str) -> Option<Duration> {
+    let words: Vec<&str> = command_line.split('\0').take_while(|word| *word != "--").collect();
+    (0..words.len()).rev().find_map(|at| budget_at(&words, at))
+}
+
 /// The value of the option `--budget`, if that is the word at `at`.
 fn budget_at(words: &[&str], at: usize) -> Option<Duration> {
     match words.get(at)?.strip_prefix("--budget")? {
@@ -141,7 +159,7 @@ mod tests {
 
     #[test]
     fn every_step_ends_before_pid_1_kills_it() {
-        // The rows: the shipped unit table, a container with the default budget, a second request to stop, and two
+        // The rows: the shipped unit table, a container with a budget of 9 s, a hurried shutdown, and two
         // calls by hand. `span` is in microseconds, and the expected times are in milliseconds.
         for (reason, span, expected) in [
             (Some("shutdown"), Some("1260000000"), [43_000, 11_250, 1_258_000, 1_256_000]),
@@ -161,9 +179,21 @@ mod tests {
     }
 
     #[test]
+    fn without_a_budget_the_drain_of_a_container_ends_before_k3s_stops() {
+        let drain = |reason, command_line| {
+            StopBudget::new(Some(reason), Some("720000000")).for_drain_in_container(command_line).drain().as_secs()
+        };
+        assert_eq!(drain("shutdown", "/bin/clusteros-init\0"), 3);
+        assert_eq!(drain("shutdown", "/bin/clusteros-init\0--budget=1h\0"), 43);
+        assert_eq!(drain("shutdown", "/lib/systemd/systemd\0"), 43);
+        assert_eq!(drain("stop", "/bin/clusteros-init\0"), 43);
+    }
+
+    #[test]
     fn the_limit_of_a_container_follows_from_its_budget() {
         for (arguments, seconds) in [
-            ("", Some(0)),
+            ("", None),
+            ("--budget 9s", Some(0)),
             ("--budget 100s", Some(41)),
             ("--resume 7 --budget=1h --budget=1m40s", Some(41)),
             ("--budget 100s -- app --budget 1h", Some(41)),

@@ -10,6 +10,7 @@ use log::{info, warn};
 use super::client::{Client, Step};
 use super::farewell::Farewell;
 use crate::kubernetes::{Api, deadline};
+use crate::requirements::facts;
 use crate::stop::cleanup;
 use crate::stop::killed_pods::{self, Report};
 use crate::stop::running::Running;
@@ -73,7 +74,12 @@ pub fn drain(paths: &Paths, config: &Config) -> Result<(), Failure> {
 /// The budget of the `stop` command, with the owner's timeout for the drain. An invalid timeout is ignored, so that it
 /// does not prevent the drain.
 fn stop_budget() -> StopBudget {
-    let budget = cleanup::stop_budget();
+    let mut budget = cleanup::stop_budget();
+    if facts::in_container() {
+        let command_line = fs::read("/proc/1/cmdline").unwrap_or_default();
+        budget = budget.for_drain_in_container(&String::from_utf8_lossy(&command_line));
+    }
+
     let Ok(text) = std::env::var(DRAIN_TIMEOUT_VARIABLE) else { return budget };
     let Some(timeout) = duration::parse(&text) else {
         warn!("unable to read {DRAIN_TIMEOUT_VARIABLE}: {text:?} is not {}; using the default", duration::SYNTAX_HINT);

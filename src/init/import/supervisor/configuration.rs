@@ -86,9 +86,6 @@ pub fn translate(files: &[(String, &str)], host: &Host<'_>, plan: &mut Plan) -> 
             &main.header(),
             "with this table, stdin is /dev/null, and there is no socket, logfile or supervisorctl",
         );
-        if let Some(seconds) = plan.budget_seconds() {
-            plan.note(&main.header(), &format!("stopwaitsecs needs clusteros-init --budget {seconds}s"));
-        }
     }
 
     ini.sections.iter().for_each(|section| note_the_rest(section, host, plan));

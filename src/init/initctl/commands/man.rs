@@ -117,7 +117,9 @@ fn init_page() -> String {
         };
         roff.tagged(&names::name(Signal(row.signal)), &text);
     }
-    roff.paragraph("A second shutdown request cuts every timeout to 1 s. A third request kills all units.");
+    roff.paragraph("A further shutdown request changes nothing. During a shutdown, Ctrl-C or `initctl shutdown --force` cuts every \
+         timeout to 1 s, and the next one kills all units. Without a terminal, only a repeated INT from outside of the \
+         container counts as Ctrl-C.");
 
     roff.heading("EXIT STATUS");
     roff.paragraph(

@@ -22,6 +22,7 @@ use base::text::printable;
 use sys::{Errno, process, signal};
 use units::control::Status;
 use units::control::request::{SIGNAL, number};
+use units::control::signal::FORCE_SHUTDOWN;
 use units::unit::{JOBD, Operation, Request, UnitId, UnitState, is_valid_name};
 
 /// A request to start, stop, restart or reload units.
@@ -49,7 +50,7 @@ pub(crate) fn run(options: &UnitRequest) -> Result<u8, Error> {
 }
 
 /// Requests the shutdown `name`: `reboot`, `halt`, or any other name for `poweroff`. Returns the exit code.
-pub(crate) fn shut_down(name: &str, target: &Target) -> Result<u8, Error> {
+pub(crate) fn shut_down(name: &str, force: bool, target: &Target) -> Result<u8, Error> {
     let document = Document::open(target);
     let documented_pid = document.as_ref().ok().and_then(Document::pid);
     let pid = documented_pid.or(target.pid).unwrap_or(1);
@@ -71,7 +72,8 @@ pub(crate) fn shut_down(name: &str, target: &Target) -> Result<u8, Error> {
         return Err(unable(UNAVAILABLE, "it is not clusteros-init, or does not answer"));
     }
 
-    signal::send(pid, signal).map(|()| OK).map_err(|errno| match errno {
+    let sent = if force { signal::queue(pid, signal, FORCE_SHUTDOWN) } else { signal::send(pid, signal) };
+    sent.map(|()| OK).map_err(|errno| match errno {
         Errno::EPERM => Error::new(
             FAILURE,
             format!("unable to ask process {pid} for a shutdown: {}; try as root", errno_text(errno)),

@@ -230,7 +230,7 @@ impl Session {
 
     /// Asks PID 1 to shut down.
     pub fn shut_down(&self) -> Result<(), Error> {
-        request::shut_down("poweroff", &self.target).map(drop)
+        request::shut_down("poweroff", false, &self.target).map(drop)
     }
 
     /// A log of `program`. `stream` is [`STDOUT_LOG`] or [`STDERR_LOG`].

@@ -94,11 +94,11 @@ fn start_in(
 
     plan.notes().for_each(|note| warn!("{note}"));
     init.arg("--units").arg(directory.join(TABLE));
-    let is_supervisord = name.is_some() || plan.budget_seconds().is_some();
+    let is_supervisord = name.is_some() || plan.has_supervised_program();
     if let Some(time) = budget {
         init.arg("--budget").arg(time);
     } else if is_supervisord {
-        // Under supervisord only `stopwaitsecs` limits a shutdown, also for programs that an update adds.
+        // supervisord keeps the order of its stops however long they take. So does PID 1 within a budget.
         init.arg("--budget").arg(format!("{MAX_SECONDS}s"));
     }
 

@@ -358,7 +358,7 @@ pub(super) fn reexec(options: &SystemctlOptions) -> CommandResult {
 /// `poweroff`, `reboot` and `halt`: requests a shutdown.
 pub(super) fn shut_down(verb: &str, options: &SystemctlOptions) -> CommandResult {
     require_pid(options)?;
-    Ok(report_as_systemd(request::shut_down(verb, &options.target)))
+    Ok(report_as_systemd(request::shut_down(verb, false, &options.target)))
 }
 
 /// Whether to warn that the resource usage of the units is missing, if PID 1 has not rewritten its status document.

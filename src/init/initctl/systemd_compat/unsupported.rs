@@ -50,10 +50,7 @@ pub(crate) const COMMANDS: Unsupported = &[
 pub(crate) const OPTIONS: Unsupported = &[
     (&["--user", "--global"], "there are only system-wide units"),
     (&["-H", "--host", "-M", "--machine"], "to reach a container on this host, use --pid with the PID of its init"),
-    (
-        &["-f", "--force"],
-        "to force a shutdown, repeat it: the second request shortens all timeouts, and the third kills all units",
-    ),
+    (&["-f", "--force"], "to hurry a shutdown, use initctl shutdown --force"),
     (&["-o", "--output"], "for JSON, use initctl status --json"),
     (&["--runtime"], "for a temporary change, use systemctl start or stop"),
     (&["--kill-whom"], "systemctl kill always signals the main process"),
@@ -97,18 +94,8 @@ pub(crate) const JOURNALCTL_OPTIONS: Unsupported = &[
 ];
 
 /// Missing options of systemctl that take a value from the next word.
-const OPTIONS_WITH_VALUE: [&str; 10] = [
-    "-H",
-    "-M",
-    "-o",
-    "--host",
-    "--job-mode",
-    "--kill-who",
-    "--kill-whom",
-    "--machine",
-    "--output",
-    "--when",
-];
+const OPTIONS_WITH_VALUE: [&str; 10] =
+    ["-H", "-M", "-o", "--host", "--job-mode", "--kill-who", "--kill-whom", "--machine", "--output", "--when"];
 
 /// The words of a systemctl command line without the options and their values. `known` has the options that exist here.
 pub(super) fn without_options<'a>(arguments: &'a [OsString], known: &Command) -> impl Iterator<Item = &'a str> {

@@ -310,6 +310,17 @@ impl Children {
         }
     }
 
+    /// Sends SIGTERM to the processes that the unit's main process has left behind, as far as `kill` covers them.
+    pub fn terminate_leftovers(&mut self, machine: &Machine, id: UnitId, group: Pid) {
+        if self.group_is_alive(machine, id, group) {
+            refused_signals::report(group.0, signal::send_group(group.0, libc::SIGTERM));
+        }
+        if machine.unit(id).is_some_and(|unit| unit.kill == Kill::Cgroup) {
+            let members = self.members(machine, id, &mut Orphans::default());
+            members.iter().filter(|member| member.group != group.0).for_each(|member| member.signal(libc::SIGTERM));
+        }
+    }
+
     /// Sends SIGKILL to the process group `group`, if it still has a process of the unit.
     pub fn kill_leftover_group(&self, machine: &Machine, id: UnitId, group: Pid) {
         if self.group_is_alive(machine, id, group) {

@@ -33,6 +33,7 @@ use sys::signal::Received;
 use sys::{Errno, SignalState, Signals, Wait, descriptor, memory, pidfd, process, signal};
 use units::control::command_shutdown::{Limits, Requester, Shutdown, Step};
 use units::control::init_compat::LogEvent;
+use units::control::signal::{FORCE_SHUTDOWN, Interrupts};
 use units::control::{CompatInit, Mode, Recipient, SignalAction, WrapOptions, meaning, wrap_options};
 use units::unit::machine::process_exit::CANNOT_EXECUTE;
 use units::unit::{self, ExitReason, Goal, messages};
@@ -98,6 +99,7 @@ struct Wrapper {
     /// The progress that was last saved for the recovery from a fault.
     saved: Option<Progress>,
     log_throttle: LogThrottle,
+    interrupts: Interrupts,
 }
 
 /// Runs the command of `options` until it and its orphans have exited. Returns the exit status.
@@ -138,6 +140,7 @@ pub fn run(mut options: Options, signal_state: SignalState, foreign: Vec<Foreign
         faults: FaultTimes::default(),
         saved: None,
         log_throttle: LogThrottle::default(),
+        interrupts: Interrupts::default(),
     }));
 
     if let Some(progress) = options.resume_command {
@@ -305,6 +308,13 @@ impl Wrapper {
             return;
         }
 
+        if number == SIGTERM && received.value == Some(FORCE_SHUTDOWN) {
+            self.handle_request(pid);
+            return self.hurry();
+        }
+        let is_ctrl_c = number == SIGINT && self.interrupts.is_ctrl_c(received.kernel, pid);
+        let hurries = is_ctrl_c && self.shutdown.is_some() && self.wrap.passes(number).is_some();
+
         match meaning(number, if self.wrap.pause { Mode::Pause } else { Mode::Command }) {
             SignalAction::Forward if self.wrap.shuts_down(number) && self.shutdown.is_none() => self.begin_shutdown(),
             SignalAction::Forward => self.forward(number, pid),
@@ -312,12 +322,15 @@ impl Wrapper {
                 if self.log_throttle.admit(time(), number) {
                     log::info!("pid {pid} user {user} asks to shut down ({})", name(Signal(number)));
                 }
-                self.handle_request(number, pid);
+                self.handle_request(pid);
             }
             SignalAction::Ignore(reason) if self.log_throttle.admit(time(), number) => {
                 log::info!("{} from pid {pid} user {user} is ignored: {reason}", name(Signal(number)));
             }
             _ => {}
+        }
+        if hurries {
+            self.hurry();
         }
     }
 
@@ -338,7 +351,7 @@ impl Wrapper {
                     self.handle_forwarded_stop(number, sender);
                 }
             }
-            (Some(_), _) if self.wrap.stops(number) => self.handle_request(number, sender),
+            (Some(_), _) if self.wrap.stops(number) => self.handle_request(sender),
             (Some(passed), _) if wrap_options::ends(passed) && self.shutdown.is_none() => self.begin_shutdown(),
             (Some(_), _) => {}
         }
@@ -353,24 +366,27 @@ impl Wrapper {
             self.limits.grant(requester(sender));
             self.possible_stop = None;
         } else if self.shutdown.is_some() {
-            self.handle_request(number, sender);
+            self.handle_request(sender);
         } else {
             let expires = time() + self.wrap.grace().unwrap_or(STOP_SIGNAL_WINDOW);
             self.possible_stop = Some(PossibleStop { requester: requester(sender), expires });
         }
     }
 
-    /// Handles a request to shut down. Only INT, which is Ctrl-C, hurries a shutdown: a `preStop` hook or a script may
-    /// ask before the runtime does.
-    fn handle_request(&mut self, number: i32, sender: i32) {
+    /// Handles a request to shut down. A further one hurries nothing: a `preStop` hook or a script may ask before the
+    /// runtime does.
+    fn handle_request(&mut self, sender: i32) {
         self.limits.grant(requester(sender));
         match &mut self.shutdown {
             None => self.begin_shutdown(),
-            Some(shutdown) if number == SIGINT => {
-                log::warn!("{}", if shutdown.repeats == 0 { messages::HURRIED } else { messages::FORCED });
-                shutdown.hurry(time());
-            }
             Some(shutdown) => shutdown.extend(self.limits),
+        }
+    }
+
+    fn hurry(&mut self) {
+        if let Some(shutdown) = &mut self.shutdown {
+            log::warn!("{}", if shutdown.repeats == 0 { messages::HURRIED } else { messages::FORCED });
+            shutdown.hurry(time());
         }
     }
 

@@ -41,7 +41,7 @@ pub struct Parts {
     pub call: Invocation,
     /// The path of `logd`, if it was found.
     pub logd: Option<String>,
-    /// The maximum duration of a shutdown; `None` for the default.
+    /// The maximum duration of a shutdown.
     pub budget: Option<Duration>,
 }
 
@@ -79,13 +79,12 @@ impl Node {
     /// # Errors
     /// The descriptor for signals cannot be created. Without it PID 1 receives none.
     fn new(parts: Parts) -> Result<Node, Errno> {
-        let Parts { table, mut skips, source, context, platform, cgroups, call, logd, budget: chosen_budget } = parts;
+        let Parts { table, mut skips, source, context, platform, cgroups, call, logd, budget } = parts;
         let signals = Signals::open()?;
         let now = time();
-        // The budget is the time that a shutdown may take. By default, Docker sends SIGKILL after 10 s.
-        let (budget, goal) = match platform {
-            Platform::Container => (Duration::from_secs(9), Goal::Exit),
-            Platform::Appliance => (Duration::from_secs(60), Goal::PowerOff),
+        let goal = match platform {
+            Platform::Container => Goal::Exit,
+            Platform::Appliance => Goal::PowerOff,
         };
 
         let runtime = RuntimeDirectory::begin(now);
@@ -116,10 +115,7 @@ impl Node {
             reaping: Reaping::begin(reaping::prefers_kernel(), Vec::new(), std::iter::empty()),
             stop_signalled: BTreeSet::new(),
         };
-        let mut machine = Machine::new(table, skips, options, now);
-        if let Some(budget) = chosen_budget {
-            machine.allow(budget);
-        }
+        let machine = Machine::new(table, skips, options, now);
 
         Ok(Node {
             machine,

@@ -32,6 +32,7 @@ use crate::table::table_reader::Reader;
 use base::{Signal, Time};
 use reexec_state::Reexec;
 use sys::{Signals, Wait, descriptor, memory};
+use units::control::signal::Interrupts;
 use units::unit::{self, Action, Event, Level, Machine, Pid, SignalScope, Target, UnitId, Verdict};
 
 pub use create::{Parts, create};
@@ -79,6 +80,7 @@ struct LoopState {
     spawns: usize,
     /// The logged warnings about limits that were not granted. Each is logged once.
     limit_warnings: BTreeSet<String>,
+    interrupts: Interrupts,
     verdict: Option<Verdict>,
 }
 
@@ -285,6 +287,7 @@ impl Node {
                     self.children.confirm_main_process(&self.machine, unit, pid);
                 }
             }
+            Action::TerminateLeftovers { unit, group } => self.children.terminate_leftovers(&self.machine, unit, group),
             Action::KillLeftovers { unit, group } => self.children.kill_leftover_group(&self.machine, unit, group),
             Action::Sweep { signal } => {
                 let left = if self.state.dying.is_some() && self.children.sweep.last_count() > 0 {

@@ -100,6 +100,8 @@ fn try_restore(number: RawFd, options: Options, call: Invocation) -> Result<Node
     });
 
     let (mut node, held) = take_over(parsed, options.command, call, store)?;
+    // The snapshot of 0.4.1 does not tell its default budget from one that the owner has set.
+    node.machine.allow(options.budget);
     // `done` counts the re-execs on request, such as upgrades. `broken` counts those after a fault.
     let reexec_counts = &mut node.status_writer.node.renewals;
     if fault == 0 {

@@ -2,17 +2,18 @@
 
 use std::os::fd::AsRawFd;
 
-use nix::libc::{SIGIO, SIGPIPE, SIGXFSZ};
+use nix::libc::{SIGINT, SIGIO, SIGPIPE, SIGXFSZ};
 
 use super::Node;
 use crate::children::refused_signals;
 use crate::common::clock::time;
 use crate::common::fault_injection;
+use crate::common::platform::Platform;
 use crate::control::request;
 use base::signal::{self, Signal};
 use sys::process;
 use sys::signal::{FIRST_QUEUED, Received};
-use units::control::signal::{FORCE_RELOAD, QUIET_STATUS};
+use units::control::signal::{FORCE_RELOAD, FORCE_SHUTDOWN, QUIET_STATUS};
 use units::control::{SignalAction, meaning};
 use units::unit::{Event, Role};
 
@@ -63,10 +64,19 @@ impl Node {
                 if self.log_throttle.admit(time(), received.signal) {
                     log::info!("pid {} user {} asks to shut down ({})", received.pid, received.user, name());
                 }
-                if self.machine.goal().is_none() {
+                let is_first = self.machine.goal().is_none();
+                if is_first {
                     self.status_writer.node.shutdown_signal = Some(name());
                 }
+
+                // On a machine, INT is Ctrl-Alt-Del.
+                let is_ctrl_c = received.signal == SIGINT
+                    && self.platform == Platform::Container
+                    && self.state.interrupts.is_ctrl_c(received.kernel, received.pid);
                 self.dispatch(Event::Shutdown(goal));
+                if received.value == Some(FORCE_SHUTDOWN) || (is_ctrl_c && !is_first) {
+                    self.dispatch(Event::Hurry);
+                }
             }
             SignalAction::Status => {
                 self.status_writer.node.logd_idle_since = self.logs.idle_since();

@@ -28,7 +28,7 @@ pub struct Options {
     pub reads_default_table: bool,
     /// `--mode`: overrides what [`crate::common::platform::detect`] finds.
     pub platform: Option<Platform>,
-    /// `--budget`: the maximum duration of a shutdown; `None` for the default.
+    /// `--budget`: the maximum duration of a shutdown.
     pub budget: Option<Duration>,
     /// The command and its arguments; empty if there is none.
     pub command: Vec<OsString>,

@@ -20,7 +20,7 @@ pub enum Mode {
 /// What PID 1 does about a signal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SignalAction {
-    /// Starts an orderly shutdown; if one is in progress, hurries it.
+    /// Starts an orderly shutdown. Only [`FORCE_SHUTDOWN`] and Ctrl-C ([`Interrupts`]) hurry one.
     Shutdown(Goal),
     /// Writes the status document and prints the status table. If [`QUIET_STATUS`] is queued with the signal, prints
     /// nothing.
@@ -44,6 +44,26 @@ pub enum SignalAction {
 pub const QUIET_STATUS: i32 = 1;
 /// Queued with `HUP` by `initctl reload`: the table is reloaded even if a unit has HUP in its `forward`.
 pub const FORCE_RELOAD: i32 = 1;
+/// Queued with a shutdown signal by `initctl shutdown --force` and `reboot -f`: the shutdown is hurried.
+pub const FORCE_SHUTDOWN: i32 = -1;
+
+/// Tells Ctrl-C from the other senders of INT.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Interrupts {
+    /// An INT has come from a terminal, or from outside of the PID namespace.
+    has_first: bool,
+}
+
+impl Interrupts {
+    /// Records an INT, and returns whether it counts as Ctrl-C. `sender` is 0 for the kernel and for a process outside.
+    ///
+    /// The kernel sends the INT of a terminal. Without one, `docker run` passes Ctrl-C on from outside, as it does a
+    /// `STOPSIGNAL`, so only a repeated one counts. An INT from inside is a script's.
+    pub fn is_ctrl_c(&mut self, from_kernel: bool, sender: i32) -> bool {
+        let is_repeated = sender == 0 && std::mem::replace(&mut self.has_first, true);
+        from_kernel || is_repeated
+    }
+}
 
 /// One signal's action in a container and on an appliance.
 pub struct SignalRow {

@@ -213,8 +213,10 @@ pub enum Event {
     ShutdownWith(u8),
     /// A signal that PID 1 does not handle itself. It is forwarded to the units that have it in `forward`.
     Forwarded(Signal),
-    /// Shut down. A second request limits every timeout to a second, a third one kills.
+    /// Shut down. A further request changes nothing.
     Shutdown(Goal),
+    /// The owner does not wait for the shutdown in progress: every timeout is limited to a second. A second one kills.
+    Hurry,
     /// The result of [`Action::Sweep`]. It is the next event after that action.
     Swept {
         /// The number of live children that belong to no unit with `last`. Zombies do not count.
@@ -332,6 +334,13 @@ pub enum Action {
         group: Pid,
         /// Which of the processes get the unit's stop signal.
         scope: SignalScope,
+    },
+    /// Send SIGTERM to the processes that the main process has left behind, as far as `kill` covers them.
+    TerminateLeftovers {
+        /// The unit.
+        unit: UnitId,
+        /// The process group of the main process.
+        group: Pid,
     },
     /// Kill the remaining processes of such a group, unless its id was reused.
     KillLeftovers {

@@ -2,7 +2,7 @@
 //! to, and those whose deadline has passed. So the cost does not depend on the number of units.
 
 use super::runtimes::BitSet;
-use super::shutdown::NodePhase;
+use super::shutdown::{NEVER, NodePhase};
 use super::state::UnitRuntime;
 use crate::unit::table::dependency_index::edges;
 use crate::unit::{Machine, UnitId};
@@ -10,9 +10,6 @@ use base::Time;
 
 /// The order of the units and the phase of the shutdown. If either changes, every unit is evaluated.
 type Epoch = (u64, (u8, bool, bool));
-
-/// No deadline.
-const NEVER: Time = Time::from_nanos(u64::MAX);
 
 /// Which units to evaluate, and when. A unit is named by its position in the order of
 /// [`crate::unit::table::dependency_index::DependencyIndex`].

@@ -30,7 +30,9 @@ fn service_result(unit: &Unit, how: ExitReason, stop: Option<(&Stop, bool)>) -> 
     match (how, stop.map(|(stop, _)| stop.step)) {
         (ExitReason::OutOfMemory, _) => ServiceResult::OutOfMemory,
         (_, Some(StopStep::Killed(_) | StopStep::GroupLeftovers { killed: true, .. })) => ServiceResult::Timeout,
-        (ExitReason::Signal { signal: Signal::KILL, .. }, Some(_)) if !by_stop_signal => ServiceResult::Timeout,
+        (ExitReason::Signal { signal: Signal::KILL | Signal::TERM, .. }, Some(_)) if !by_stop_signal => {
+            ServiceResult::Timeout
+        }
         (_, Some(_)) if matches!(why, Some(DownReason::StartTimeout(_))) => ServiceResult::Timeout,
         (_, Some(_)) if matches!(why, Some(DownReason::Watchdog(_) | DownReason::Unhealthy(_))) => {
             ServiceResult::Watchdog

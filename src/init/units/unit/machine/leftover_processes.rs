@@ -152,6 +152,7 @@ impl Machine {
         match stop.left.take() {
             Some((group, scope)) => {
                 let command = stop.step.command();
+                stop.terminated = false;
                 stop.step = StopStep::GroupLeftovers { group, next_poll: now, command, scope, killed: false };
                 self.find_leftovers(id);
             }
@@ -391,7 +392,7 @@ mod tests {
     fn no_second_scan_is_requested_before_the_first_is_answered() {
         let now = |millis: u64| Time::from_nanos(millis * 1_000_000);
         let table = Table { units: vec![Unit::new("web", vec!["web".to_owned()])] };
-        let options = Options { seed: 7, budget: Duration::MAX, goal: Goal::Exit };
+        let options = Options { seed: 7, budget: None, goal: Goal::Exit };
         let mut machine = Machine::new(table, Vec::new(), options, now(0));
         let unit = UnitId(0);
         let mut looks = Vec::new();
@@ -428,7 +429,7 @@ mod tests {
     fn a_scan_that_was_lost_in_a_fault_is_requested_again() {
         let now = Time::from_nanos(9);
         let table = || Table { units: vec![Unit::new("web", vec!["web".to_owned()])] };
-        let options = Options { seed: 7, budget: Duration::MAX, goal: Goal::Exit };
+        let options = Options { seed: 7, budget: None, goal: Goal::Exit };
         let mut machine = Machine::new(table(), Vec::new(), options, now);
         let drain = |machine: &mut Machine| std::iter::from_fn(|| machine.next(now)).collect::<Vec<Action>>();
 

@@ -11,6 +11,7 @@ pub mod finish;
 mod held_output;
 pub(crate) mod leftover_processes;
 pub(crate) mod notify_handling;
+mod overdue;
 pub(crate) mod pid_index;
 pub(crate) mod probing;
 pub mod process_exit;
@@ -21,6 +22,7 @@ pub(crate) mod runtimes;
 mod set_up;
 pub(crate) mod shutdown;
 pub(crate) mod state;
+pub(crate) mod stop_order;
 pub(crate) mod stop_settings;
 mod supervisor_rules;
 pub(crate) mod transitions;
@@ -45,8 +47,8 @@ use state::{DownReason, State, Stop, StopStep, UnitRuntime};
 pub struct Options {
     /// A hash of the node's name, so that the jitter of backoff differs between nodes.
     pub seed: u64,
-    /// The timeout of a shutdown. After it, everything that is left is killed.
-    pub budget: Duration,
+    /// The timeout of a shutdown. After it, everything that is left is killed. `None`: only the units have timeouts.
+    pub budget: Option<Duration>,
     /// How the node ends after the main command, or after a unit that gave up: [`Goal::Exit`] in a container.
     pub goal: Goal,
 }
@@ -97,7 +99,7 @@ impl Machine {
     }
 
     /// Sets the timeout of a shutdown, instead of the one in the options.
-    pub fn allow(&mut self, budget: Duration) {
+    pub fn allow(&mut self, budget: Option<Duration>) {
         self.options.budget = budget;
     }
 
@@ -119,8 +121,8 @@ impl Machine {
             Event::Request(request) => self.requested(now, request),
             Event::Kill { unit, signal } => self.kill_requested(unit, signal),
             Event::ShutdownWith(status) => self.status_requested(now, status),
-            Event::Shutdown(_) if self.ignores_shutdown_request() => {}
             Event::Shutdown(goal) => self.shut_down(now, goal),
+            Event::Hurry => self.hurry(now),
             Event::Forwarded(signal) => self.forwarded(signal),
             Event::Swept { left } => self.swept(now, left),
             Event::LeftoversFound { unit, left, new_main } => self.leftovers_found(now, unit, left, new_main),

@@ -102,9 +102,8 @@ impl Machine {
         }
     }
 
-    /// Moves the deadline of the current step to `span` from now, each time that the unit requests it. In a shutdown
-    /// the extension is limited: the units that stop later keep half of the time that was left when this unit began to
-    /// stop.
+    /// Moves the deadline of the current step to `span` from now, each time that the unit requests it. A budget
+    /// limits the extension: the units that stop later keep half of what was left when this unit began to stop.
     fn extend_timeout(&mut self, now: Time, id: UnitId, span: Duration) {
         let hurried = matches!(self.phase, NodePhase::Stopping(progress) if progress.hurried);
         let until = (now + span).min(self.end_of_budget_share(now, id));

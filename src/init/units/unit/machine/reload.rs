@@ -133,6 +133,7 @@ impl Machine {
             Action::Spawn { unit, .. }
             | Action::KillCgroup { unit }
             | Action::FindLeftovers { unit, .. }
+            | Action::TerminateLeftovers { unit, .. }
             | Action::KillLeftovers { unit, .. }
             | Action::Forget { unit } => {
                 let Some(new_id) = moves.of(*unit) else { return false };
@@ -367,7 +368,7 @@ mod tests {
     #[test]
     fn actions_for_a_forgotten_unit_reach_no_other_unit() {
         let now = Time::from_nanos(9);
-        let options = Options { seed: 7, budget: Duration::MAX, goal: Goal::Exit };
+        let options = Options { seed: 7, budget: None, goal: Goal::Exit };
         let mut machine = Machine::new(table(&["web", "old", "top"]), Vec::new(), options, now);
         drain(&mut machine, now);
 

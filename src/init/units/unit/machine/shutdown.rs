@@ -8,7 +8,9 @@ use crate::unit::table::{DEFAULT_STOP_TIMEOUT, Kind, Unit, UnitId};
 use crate::unit::{Action, Goal, Kill, Level, Machine, Pid, Role, Target, Verdict, messages};
 use base::{Signal, Time};
 
-/// The limit of every timeout after a second shutdown request.
+/// No deadline.
+pub(super) const NEVER: Time = Time::from_nanos(u64::MAX);
+/// The limit of every timeout in a hurried shutdown.
 const HURRIED_TIMEOUT: Duration = Duration::from_secs(1);
 /// The time between SIGTERM and SIGKILL for orphans. If none are left, the shutdown continues at once.
 const ORPHAN_GRACE: Duration = Duration::from_secs(5);
@@ -46,9 +48,9 @@ pub(crate) enum NodePhase {
 pub(crate) struct ShutdownProgress {
     pub goal: Goal,
     pub started: Time,
-    /// The time at which the budget is used up.
+    /// The time at which the budget is used up; [`NEVER`] without a budget.
     pub until: Time,
-    /// A second request came: no timeout is longer than [`HURRIED_TIMEOUT`].
+    /// The owner does not wait: no timeout is longer than [`HURRIED_TIMEOUT`].
     pub hurried: bool,
     /// Everything is killed without waiting.
     pub forced: bool,
@@ -121,7 +123,7 @@ impl NodePhase {
     pub fn deadline(&self) -> Option<Time> {
         match self {
             NodePhase::Running | NodePhase::Halted(_) => None,
-            NodePhase::Stopping(progress) => (!progress.forced).then_some(progress.until),
+            NodePhase::Stopping(progress) => (!progress.forced && progress.until < NEVER).then_some(progress.until),
             NodePhase::Sweeping { until, .. } | NodePhase::Logs { until, .. } => Some(*until),
         }
     }
@@ -135,9 +137,29 @@ impl NodePhase {
 }
 
 impl Machine {
-    /// Handles a shutdown request. The first one begins the shutdown: from here on no unit starts, except `logd`. A
-    /// second one shortens all timeouts, and a third one kills.
+    /// Begins the shutdown: from here on no unit starts, except `logd`. A further request changes nothing, because
+    /// hooks, `finish` commands and the runtime each send their own.
     pub(crate) fn shut_down(&mut self, now: Time, goal: Goal) {
+        if self.phase != NodePhase::Running {
+            return;
+        }
+
+        let until = self.options.budget.map_or(NEVER, |budget| now + budget);
+        self.phase = NodePhase::Stopping(ShutdownProgress { goal, started: now, until, hurried: false, forced: false });
+        self.judge_set_up();
+        self.clear_wanted();
+        self.limit_running_stops(now);
+        self.log(Level::Info, messages::shutting_down(goal));
+
+        for (id, unit) in numbered(&self.table) {
+            if let Some(end) = self.end_of_job_time(id) {
+                self.queue.push_back(Action::Log(Level::Info, messages::awaiting_job(unit, end.since(now))));
+            }
+        }
+    }
+
+    /// Shortens all timeouts of the shutdown in progress. If they are short already, kills.
+    pub(crate) fn hurry(&mut self, now: Time) {
         if let Some(progress) = self.phase.progress() {
             let text = if progress.hurried { messages::FORCED } else { messages::HURRIED };
             progress.forced |= progress.hurried;
@@ -158,19 +180,11 @@ impl Machine {
                 }
             }
             self.log(Level::Warning, text.to_owned());
-        } else if self.phase == NodePhase::Running {
-            let until = now + self.options.budget;
-            self.phase =
-                NodePhase::Stopping(ShutdownProgress { goal, started: now, until, hurried: false, forced: false });
-            self.judge_set_up();
-            self.clear_wanted();
-            self.limit_running_stops(now);
-            self.log(Level::Info, messages::shutting_down(goal));
         }
     }
 
     /// How long a step of this unit's stop may take, if it begins now: `timeout`, but in a shutdown at most half of the
-    /// remaining time if other units stop after it. So a unit that hangs leaves time for them.
+    /// remaining budget if other units stop after it. So a unit that hangs leaves time for them.
     pub(crate) fn time_limit(&self, now: Time, id: UnitId, timeout: Duration) -> Duration {
         self.limit_to_budget(now, timeout, || self.is_waited_for(id))
     }
@@ -180,7 +194,7 @@ impl Machine {
         self.limit_to_budget(now, self.unit(id).map_or(Duration::ZERO, |unit| unit.stop_timeout), || true)
     }
 
-    /// Limits `timeout` in a shutdown: to [`HURRIED_TIMEOUT`] after a second request, or to half of the remaining time
+    /// Limits `timeout` in a shutdown: to [`HURRIED_TIMEOUT`] if it is hurried, or to half of the remaining budget
     /// if `others_stop_later`.
     fn limit_to_budget(&self, now: Time, timeout: Duration, others_stop_later: impl Fn() -> bool) -> Duration {
         match self.phase {
@@ -233,7 +247,7 @@ impl Machine {
     /// A warning if the budget of a shutdown is too short for the `stop-timeout` of some units. Call it before units
     /// run: otherwise the first sign is a unit that is killed too early.
     pub fn budget_warning(&self) -> Option<String> {
-        let budget = self.options.budget;
+        let budget = self.options.budget?;
         let takes_part = |runtime: &UnitRuntime| runtime.wanted && !matches!(runtime.state, State::Skipped(_));
         let role = |unit: &Unit, runtime: &UnitRuntime| match unit.kind {
             _ if !takes_part(runtime) => ShutdownRole::Absent,
@@ -267,6 +281,7 @@ impl Machine {
 
     /// Limits the deadlines of units that were already stopping when the shutdown began, as if they began to stop now.
     fn limit_running_stops(&mut self, now: Time) {
+        let Some(budget) = self.options.budget else { return };
         let stops = |(id, runtime): (UnitId, &UnitRuntime)| matches!(runtime.state, State::Stopping(_)).then_some(id);
         let stopping: Vec<UnitId> = (0..=u16::MAX).map(UnitId).zip(&*self.runtimes).filter_map(stops).collect();
         for id in stopping {
@@ -274,8 +289,7 @@ impl Machine {
                 matches!(&runtime.state, State::Stopping(Stop { step: StopStep::Command(_), main: Some(_), .. }))
             };
             let main_stops_later = self.runtime(id).is_some_and(runs_stop_command);
-            let until =
-                now + self.limit_to_budget(now, self.options.budget, || main_stops_later || self.is_waited_for(id));
+            let until = now + self.limit_to_budget(now, budget, || main_stops_later || self.is_waited_for(id));
             if let Some((_, runtime)) = self.unit_mut(id)
                 && let State::Stopping(stop) = &mut runtime.state
             {
@@ -302,7 +316,10 @@ impl Machine {
             NodePhase::Running | NodePhase::Halted(_) => false,
             NodePhase::Stopping(progress) if !progress.forced && now >= progress.until => {
                 self.phase = NodePhase::Stopping(ShutdownProgress { forced: true, ..progress });
-                self.log(Level::Warning, messages::over_budget(self.options.budget));
+                self.log(
+                    Level::Warning,
+                    messages::over_budget(self.options.budget.unwrap_or(now.since(progress.started))),
+                );
                 true
             }
             NodePhase::Stopping(progress) => {
@@ -321,7 +338,7 @@ impl Machine {
                         (false, true) => now + HURRIED_TIMEOUT,
                         (false, false) => {
                             let end_of_budget = progress.until.max(now);
-                            end_of_budget.min(now + ORPHAN_GRACE)
+                            end_of_budget.min(now + self.orphan_grace())
                         }
                     };
                     self.phase = NodePhase::Sweeping { progress, signal, due: true, until };
@@ -372,6 +389,13 @@ impl Machine {
         }
     }
 
+    /// The time between SIGTERM and SIGKILL for orphans. The server behind the shell of the main command is one of
+    /// them, and gets the `stop-timeout` of that command.
+    fn orphan_grace(&self) -> Duration {
+        let main = self.table.units.iter().find(|unit| unit.main);
+        main.map_or(ORPHAN_GRACE, |main| main.stop_timeout.max(ORPHAN_GRACE))
+    }
+
     /// Whether `signal` to the group of `pid` is a stop signal of this shutdown, and the stop ends with that process.
     /// The sweep then finds the rest of the group.
     pub fn leaves_group_to_sweep(&self, pid: Pid, signal: Signal) -> bool {
@@ -415,10 +439,10 @@ impl Machine {
     }
 
     /// Postpones the kill of a container's `logd` while it `waits_for_reader`, because its last lines would otherwise
-    /// be lost. The delay may exceed the budget, but only once all other units are down. A second shutdown request ends
-    /// the delay.
+    /// be lost. The delay may exceed the budget, but only once all other units are down. A hurried shutdown has no
+    /// such delay.
     pub fn extend_logd_deadline(&mut self, now: Time, waits_for_reader: impl FnOnce() -> bool) {
-        let is_hurried = self.phase.progress().is_some_and(|progress| progress.hurried || progress.forced);
+        let is_hurried = self.phase.is_hurried();
         let is_draining = matches!(self.phase, NodePhase::Logs { killed: false, .. });
         let restarting = self.restarting_logd();
         if self.options.goal != Goal::Exit

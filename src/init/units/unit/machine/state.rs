@@ -64,6 +64,10 @@ pub(crate) struct Stop {
     pub quiet: bool,
     /// The whole process group of the main process got the stop signal.
     pub group_signalled: bool,
+    /// The main process got the stop signal while the `stop` command was still running.
+    pub signalled_early: bool,
+    /// The processes of this step have taken too long, and got SIGTERM.
+    pub terminated: bool,
 }
 
 /// What follows a stop, and the reason.

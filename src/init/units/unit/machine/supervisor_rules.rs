@@ -48,23 +48,16 @@ impl Machine {
         self.log(level, text);
     }
 
-    /// Whether a shutdown must first stop a later unit with `supervisor`. Dependents are later in the same order, so no
+    /// The later units with `supervisor`, which a shutdown stops first. Dependents are later in the same order, so no
     /// two units can wait for each other.
-    pub(super) fn waits_for_later_group(&self, id: UnitId) -> bool {
+    pub(super) fn later_groups(&self, id: UnitId) -> impl Iterator<Item = UnitId> {
         let group_of = |id: UnitId| Some(&self.unit(id)?.supervisor.as_ref()?.stop_group);
-        let Some(own_group) = group_of(id) else { return false };
-        // Only units of the same `stop-group` stop together. A unit without a `stop-group` stops alone.
-        let mut later_units = self.dependency_index.order.iter().skip(self.dependency_index.position(id) + 1);
-        later_units.any(|later| {
-            self.runtime(*later).is_some_and(|runtime| !runtime.down())
-                && group_of(*later).is_some_and(|group| group.is_none() || group != own_group)
+        group_of(id).into_iter().flat_map(move |own_group| {
+            // Only units of the same `stop-group` stop together. A unit without a `stop-group` stops alone.
+            let later_units = self.dependency_index.order.iter().skip(self.dependency_index.position(id) + 1);
+            later_units
+                .copied()
+                .filter(move |later| group_of(*later).is_some_and(|group| group.is_none() || group != own_group))
         })
-    }
-
-    /// Whether a further shutdown request is ignored, which is so if a unit has `supervisor`. Wrapper scripts for
-    /// supervisord send such a request when their program is stopped, and that must not hurry the shutdown.
-    pub(super) fn ignores_shutdown_request(&self) -> bool {
-        let mut units = self.table.units.iter().zip(&*self.runtimes);
-        self.goal().is_some() && units.any(|(unit, runtime)| unit.supervisor.is_some() && !runtime.removed)
     }
 }

@@ -40,6 +40,10 @@ pub(crate) enum Decision {
     Reloaded,
     /// Begin to stop, after a failure with its cause.
     Stop(Option<DownReason>),
+    /// Its `stop` command takes long: send the stop signal to the main process.
+    SignalEarly,
+    /// The current step of the stop took too long, and its processes have had no SIGTERM: send it.
+    Terminate,
     /// The current step of the stop took too long: kill.
     Kill,
     /// Look for processes that the main process has left behind.
@@ -124,7 +128,7 @@ impl Machine {
             State::Backoff { until, .. } => (now >= *until && self.phase_allows_start(unit)).then_some(Decision::Wait),
             State::Starting { pid: None, .. } => None,
             State::Starting { pid: Some(_), .. } if self.must_leave(id) => {
-                self.may_stop(id).then_some(Decision::Stop(None))
+                self.may_stop(now, id).then_some(Decision::Stop(None))
             }
             State::Starting { pid: Some(_), .. } if !running => None,
             State::Starting { pid: Some(_), deadline } => {
@@ -139,22 +143,29 @@ impl Machine {
                     None
                 }
             }
-            State::Up { .. } if self.must_leave(id) => self.may_stop(id).then_some(Decision::Stop(None)),
+            State::Up { .. } if self.must_leave(id) => self.may_stop(now, id).then_some(Decision::Stop(None)),
             State::Up { .. } if !running => None,
             State::Up { .. } if matches!(runtime.reloading, Reloading::Asked(until) if now >= until) => {
                 Some(Decision::Reloaded)
             }
             State::Up { .. } => runtime.failure_while_up(unit, now).map(|why| Decision::Stop(Some(why))),
-            State::Done if !(self.must_leave(id) && self.may_stop(id)) => None,
+            State::Done if !(self.must_leave(id) && self.may_stop(now, id)) => None,
             State::Done if runtime.stops_when_done(unit) => Some(Decision::Stop(None)),
             State::Done if runtime.wanted => Some(Decision::Wait),
             State::Done => Some(Decision::TurnOff),
-            State::Stopping(stop) => self.decide_stop(now, stop),
+            State::Stopping(stop) => self.decide_stop(now, id, stop),
         }
     }
 
     /// Decides how the stop of a unit continues; `None` if nothing is due.
-    fn decide_stop(&self, now: Time, stop: &Stop) -> Option<Decision> {
+    fn decide_stop(&self, now: Time, id: UnitId, stop: &Stop) -> Option<Decision> {
+        if self.early_signal_time(id, stop).is_some_and(|at| now >= at) {
+            return Some(Decision::SignalEarly);
+        }
+        if self.term_time(id, stop).is_some_and(|at| now >= at) {
+            return Some(Decision::Terminate);
+        }
+
         let late = now >= stop.deadline || self.phase.forced();
         match (stop.step, stop.main) {
             (StopStep::Command(None) | StopStep::Finish(None), _) => None,
@@ -230,21 +241,6 @@ impl Machine {
         self.runtime(id).is_none_or(UnitRuntime::settled)
     }
 
-    /// Whether every unit that must stop before this one is down.
-    fn may_stop(&self, id: UnitId) -> bool {
-        let stop_first = match self.phase {
-            // The units that refer to a removed one were removed, too.
-            NodePhase::Running if self.runtime(id).is_some_and(|runtime| runtime.removed) => {
-                self.dependency_index.dependents(id)
-            }
-            NodePhase::Running => self.dependency_index.bound(id),
-            _ if self.phase.forced() => return true,
-            _ if self.waits_for_later_group(id) => return false,
-            _ => self.dependency_index.dependents(id),
-        };
-        stop_first.iter().all(|other| self.runtime(*other).is_none_or(UnitRuntime::down))
-    }
-
     fn apply(&mut self, now: Time, id: UnitId, step: Decision) {
         let signal_was_refused = self.signal_was_refused;
         let Some((unit, runtime)) = self.unit_mut(id) else { return };
@@ -313,6 +309,8 @@ impl Machine {
             }
             Decision::Reloaded => self.reloaded(now, id),
             Decision::Stop(failure) => self.begin_stop(now, id, failure),
+            Decision::SignalEarly => self.signal_early(id),
+            Decision::Terminate => self.terminate(now, id),
             Decision::Kill => self.kill(now, id),
             Decision::FindLeftovers => self.find_leftovers(id),
             Decision::MarkStuck(pid) => {
@@ -339,12 +337,16 @@ impl Machine {
     fn begin_stop(&mut self, now: Time, id: UnitId, failure: Option<DownReason>) {
         let phase = self.phase;
         let because = self.why_stop(id, failure.as_ref()).unwrap_or_default();
-        let Some((unit, runtime)) = self.unit_mut(id) else { return };
+        let overtaken = if phase.stops_units() { self.stopping_before(id).next() } else { None };
+        let Some((unit, runtime)) = self.unit(id).zip(self.runtime(id)) else { return };
 
         let text = match &failure {
             Some(why) => Some((Level::Warning, messages::stopping_failed(unit, why))),
             None if unit.main || unit.last => None,
-            None => Some((Level::Info, messages::stopping(unit))),
+            None => match overtaken.and_then(|other| self.unit(other)) {
+                Some(other) => Some((Level::Warning, messages::stopping_beside(unit, other))),
+                None => Some((Level::Info, messages::stopping(unit))),
+            },
         };
 
         let main = runtime.main_pid();
@@ -378,22 +380,31 @@ impl Machine {
         }
     }
 
-    /// Sends the stop signal, then SIGCONT, because a stopped process handles no other signal. The `stop-timeout`
-    /// begins now, however long the `stop` command took.
+    /// Sends the stop signal, unless the process has had it. The `stop-timeout` begins now, however long the `stop`
+    /// command took.
     pub(crate) fn signal_stop(&mut self, now: Time, id: UnitId, pid: Pid) {
         let timeout = self.stop_step_timeout(now, id);
+        let Some((_, UnitRuntime { state: State::Stopping(stop), .. })) = self.unit_mut(id) else { return };
+        stop.deadline = now + timeout;
+        stop.terminated = false;
+        if !stop.signalled_early {
+            self.send_stop_signal(id, pid);
+        }
+    }
+
+    /// Sends the stop signal to the main process `pid`, and to its group if `kill` covers that.
+    pub(super) fn send_stop_signal(&mut self, id: UnitId, pid: Pid) {
         let Some((unit, runtime)) = self.unit_mut(id) else { return };
         let target = runtime.target(unit, pid);
         let signal = runtime.stop_signal(unit);
         if let State::Stopping(stop) = &mut runtime.state {
-            stop.deadline = now + timeout;
             stop.group_signalled = !matches!(target, Target::Process(_));
         }
         self.signal_and_continue(target, signal);
     }
 
-    /// Sends `signal`, then SIGCONT.
-    fn signal_and_continue(&mut self, target: Target, signal: Signal) {
+    /// Sends `signal`, then SIGCONT, because a stopped process handles no other signal.
+    pub(super) fn signal_and_continue(&mut self, target: Target, signal: Signal) {
         for signal in [signal, Signal::CONT] {
             self.queue.push_back(Action::Signal { target, signal });
         }
@@ -412,8 +423,10 @@ impl Machine {
         let (next, command) = match (stop.step, stop.main) {
             (StopStep::Command(Some(command)), Some(main)) if !forced => {
                 stop.step = StopStep::Signalled(Some(command));
-                let text = messages::stop_command_failed(unit, messages::TOO_LONG);
-                self.log(Level::Warning, text);
+                if !stop.terminated {
+                    let text = messages::stop_command_failed(unit, messages::TOO_LONG);
+                    self.log(Level::Warning, text);
+                }
                 self.queue.push_back(Action::Signal { target: Target::Group(command), signal: Signal::KILL });
                 return self.signal_stop(now, id, main);
             }
@@ -491,6 +504,11 @@ impl Machine {
             // The process is not forked yet: a deadline would have no effect.
             State::Starting { pid: None, .. }
             | State::Stopping(Stop { step: StopStep::Command(None) | StopStep::Finish(None), .. }) => None,
+            State::Starting { .. } | State::Up { .. } | State::Done
+                if self.phase.stops_units() && self.must_leave(id) =>
+            {
+                self.shutdown_stop_time(id)
+            }
             // No deadline: the unit has to stop, and waits until the units that are bound to it are down. After a
             // reload, a unit that is up may be bound to one that is not up yet.
             State::Starting { .. } | State::Up { .. } if !running || self.must_leave(id) => None,
@@ -498,10 +516,15 @@ impl Machine {
                 deadline.iter().copied().chain(runtime.watchdog.until).chain(runtime.slow_at(unit)).min()
             }
             State::Up { .. } => runtime.watchdog.until.into_iter().chain(runtime.notice_deadline()).min(),
-            State::Stopping(Stop { step: StopStep::GroupLeftovers { next_poll, .. }, deadline, .. }) => {
-                Some(*next_poll.min(deadline))
+            State::Stopping(stop) => {
+                let next_poll = match stop.step {
+                    StopStep::GroupLeftovers { next_poll, .. } => Some(next_poll),
+                    _ => None,
+                };
+                let times =
+                    [Some(stop.deadline), next_poll, self.early_signal_time(id, stop), self.term_time(id, stop)];
+                times.into_iter().flatten().min()
             }
-            State::Stopping(stop) => Some(stop.deadline),
             State::Off | State::Skipped(_) | State::Done | State::Stuck { .. } | State::Failed(_) => None,
         }
     }

@@ -137,8 +137,8 @@ pub const KEYS: &[Key] = &[
         values: "a duration, such as \"10s\"",
         default: "\"10s\"",
         what: "How long the unit has between the stop signal and SIGKILL. A `stop` command has a separate time limit \
-        of the same length. A shutdown can shorten both: if `db` must stop after `web`, `web` gets at most half of \
-        the time that is left for the shutdown.",
+        of the same length. In a shutdown, a running job first gets this time to finish. Only PID 1's option `--budget`, \
+        or a hurried shutdown, shortens the limits.",
         aliases: &["timeout-stop-sec", "grace", "stop-grace-period"],
         parse: |field, draft| put(timeout(field), &mut draft.unit.stop_timeout),
     },
@@ -146,7 +146,7 @@ pub const KEYS: &[Key] = &[
         name: "stop-signal",
         values: "a signal name, such as \"TERM\" or \"RTMIN+3\"",
         default: "\"TERM\"",
-        what: "The signal that stops the unit. PID 1 then sends CONT, to wake a suspended process.",
+        what: "The signal that stops the unit. PID 1 then sends CONT, to wake a suspended process. If a signal other than TERM has not ended the unit within `stop-timeout`, TERM follows, and SIGKILL up to 5 s later.",
         aliases: &["kill-signal"],
         parse: service_keys::stop_signal,
     },

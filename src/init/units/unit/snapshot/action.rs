@@ -19,6 +19,7 @@ impl Record for Action {
             Action::Signal { target: Target::Group(_) | Target::Joined { .. }, .. } => "signal-group",
             Action::KillCgroup { .. } => "kill-cgroup",
             Action::FindLeftovers { .. } => "look",
+            Action::TerminateLeftovers { .. } => "terminate-rest",
             Action::KillLeftovers { .. } => "kill-rest",
             Action::Sweep { .. } => "sweep",
             Action::Forget { .. } => "forget",
@@ -39,6 +40,7 @@ impl Record for Action {
                 "signal-group" => Action::Signal { target: Target::Group(group), signal },
                 "kill-cgroup" => Action::KillCgroup { unit },
                 "look" => Action::FindLeftovers { unit, group, scope: SignalScope::default() },
+                "terminate-rest" => Action::TerminateLeftovers { unit: NO_UNIT, group },
                 "kill-rest" => Action::KillLeftovers { unit: NO_UNIT, group },
                 "sweep" => Action::Sweep { signal },
                 "forget" => Action::Forget { unit },
@@ -71,7 +73,7 @@ impl Record for Action {
                 codec.required("pid", group);
                 scope.visit(codec);
             }
-            Action::KillLeftovers { unit, group } => {
+            Action::TerminateLeftovers { unit, group } | Action::KillLeftovers { unit, group } => {
                 // Snapshots of older programs do not have the unit.
                 if *unit != NO_UNIT || codec.has("unit") {
                     unit.visit(codec);

@@ -12,14 +12,17 @@ mod action;
 mod attribute;
 mod runtime;
 
+use std::time::Duration;
+
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
 use super::machine::pid_index::PidIndex;
 use super::machine::shutdown::{NodePhase, ShutdownProgress};
 use super::machine::state::{Probing, State, Stop, StopStep, UnitRuntime};
+use super::machine::stop_order::SIGNAL_WINDOW;
 use super::table::dependency_index::{DependencyIndex, numbered};
-use super::{Action, Machine, Options, Role, Table, UnitId};
+use super::{Action, Goal, Machine, Options, Role, Table, UnitId};
 pub(super) use attribute::ATTRIBUTES;
 use base::Time;
 use codec::{Codec, Record, choice, push_word, quote, record};
@@ -98,8 +101,23 @@ impl Machine {
     }
 }
 
+impl Record for Options {
+    fn visit(&mut self, codec: &mut Codec<'_>) {
+        let Options { seed, budget, goal } = self;
+        // 0.4.1 requires a budget, so it gets its own default.
+        let default = if *goal == Goal::Exit { SIGNAL_WINDOW } else { Duration::from_secs(60) };
+        let mut stored = budget.unwrap_or(default);
+        let mut is_default = budget.is_none();
+
+        codec.required("seed", seed);
+        codec.required("budget", &mut stored);
+        codec.defaulted("no-budget", &mut is_default);
+        codec.required("goal", goal);
+        *budget = (!is_default).then_some(stored);
+    }
+}
+
 record! {
-    Options { seed: required "seed", budget: required "budget", goal: required "goal", }
     ShutdownProgress {
         goal: required "goal",
         started: required "begun",
@@ -317,8 +335,6 @@ fn requested_process((id, runtime): (UnitId, &UnitRuntime)) -> Option<(UnitId, R
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
     use crate::unit::event::{Action, Event, ExitReason, Goal, Level, Notice, Operation, Pid, Request};
     use crate::unit::machine::Machine;
@@ -334,7 +350,7 @@ mod tests {
 
     /// `web` is up as process 7 after it has ended once, and `a.b` is about to start.
     fn machine() -> Machine {
-        let options = Options { seed: u64::MAX, budget: Duration::MAX, goal: Goal::Exit };
+        let options = Options { seed: u64::MAX, budget: None, goal: Goal::Exit };
         let mut machine = Machine::new(table(), Vec::new(), options, Time::from_nanos(1));
 
         let mut now = Time::from_nanos(2);
@@ -388,7 +404,7 @@ mod tests {
     fn a_forgotten_unit_keeps_its_name_while_it_has_a_slot() {
         let now = Time::from_nanos(9);
         let units = ["web", "old", "top"].map(|name| Unit::new(name, vec!["x".to_owned()]));
-        let options = Options { seed: 7, budget: Duration::MAX, goal: Goal::Exit };
+        let options = Options { seed: 7, budget: None, goal: Goal::Exit };
         let mut machine = Machine::new(Table { units: units.to_vec() }, Vec::new(), options, now);
         while let Some(action) = machine.next(now) {
             if let Action::Spawn { unit, role } = action {

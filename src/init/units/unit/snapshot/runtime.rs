@@ -58,6 +58,8 @@ record! {
         left: optional "left",
         quiet: defaulted "quiet",
         group_signalled: defaulted "group-asked",
+        signalled_early: defaulted "signalled-early",
+        terminated: defaulted "terminated",
     }
     AfterStop { policy: required "policy", why: nested "why", }
     SpawnError { stage: required "stage", errno: required "errno", detail: defaulted "detail", runner: defaulted "runner", }

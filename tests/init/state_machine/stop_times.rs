@@ -1,0 +1,61 @@
+//! The time that a unit gets to stop, without a budget.
+
+use super::*;
+
+fn with_timeout(seconds: u64, unit: Unit) -> Unit {
+    Unit { stop_timeout: Duration::from_secs(seconds), ..unit }
+}
+
+/// `web` needs `api`, which needs `db`. Each asks for 90 s.
+fn chain() -> Vec<Unit> {
+    let units =
+        [unit("db"), Unit { needs: vec![need(0)], ..unit("api") }, Unit { needs: vec![need(1)], ..unit("web") }];
+    units.map(|unit| with_timeout(90, unit)).into()
+}
+
+#[test]
+fn a_container_signals_every_unit_within_nine_seconds_and_kills_by_its_timeout() {
+    let mut scenario = Scenario::without_budget(chain(), Goal::Exit);
+    scenario.exec("db").exec("api").exec("web").handle(Event::Shutdown(Goal::Exit)).tick().tick();
+    scenario.at(50_000).exit("db", 0).exit("api", 0).tick().killed("web", SIGKILL);
+    scenario.assert_golden("signal-window");
+}
+
+#[test]
+fn a_machine_keeps_the_order_however_long_a_stop_takes() {
+    let mut scenario = Scenario::without_budget(chain(), Goal::PowerOff);
+    scenario.exec("db").exec("api").exec("web").handle(Event::Shutdown(Goal::PowerOff)).tick().killed("web", SIGKILL);
+    scenario.at(170_000).exit("api", 0).at(250_000).exit("db", 0);
+    scenario.assert_golden("machine-without-budget");
+}
+
+#[test]
+fn a_running_job_gets_its_time_before_the_signal() {
+    let job = |name| Unit { kind: Kind::Oneshot, schedule: Some("@daily".into()), ..unit(name) };
+    let mut scenario =
+        Scenario::without_budget(vec![job("short"), job("endless"), with_timeout(60, job("long"))], Goal::Exit);
+    for id in 0..3 {
+        scenario.handle(Event::Request(Request { unit: UnitId(id), wish: Operation::Start }));
+    }
+    scenario.exec("short").exec("endless").exec("long").handle(Event::Shutdown(Goal::Exit));
+    scenario.at(7_000).exit("short", 0).tick().killed("endless", SIGTERM).tick().killed("long", SIGTERM);
+    scenario.assert_golden("job-at-shutdown");
+}
+
+#[test]
+fn a_slow_stop_command_delays_the_signal_only_with_a_raised_timeout() {
+    let stopped = |name| Unit { stop: Some(vec!["stop".into()]), ..unit(name) };
+    let mut scenario =
+        Scenario::without_budget(vec![stopped("usual"), with_timeout(60, stopped("raised"))], Goal::Exit);
+    scenario.exec("usual").exec("raised").handle(Event::Shutdown(Goal::Exit)).tick();
+    scenario.at(8_000).exit_stop("usual", 0).exit("usual", 0).at(40_000).exit_stop("raised", 0).exit("raised", 0);
+    scenario.assert_golden("slow-stop-command");
+}
+
+#[test]
+fn another_stop_signal_has_the_whole_timeout_and_is_followed_by_term() {
+    let nginx = Unit { stop_signal: Signal(libc::SIGQUIT), ..unit("nginx") };
+    let mut scenario = Scenario::without_budget(vec![nginx], Goal::Exit);
+    scenario.exec("nginx").handle(Event::Shutdown(Goal::Exit)).tick().tick().killed("nginx", SIGKILL);
+    scenario.assert_golden("term-before-kill");
+}
