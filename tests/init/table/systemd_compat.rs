@@ -135,7 +135,7 @@ fn unsupported_commands_and_invalid_arguments_are_explained() {
             "systemctl --version --no-pager",
             "systemctl is-active /dev/sda wg0",
             "systemctl is-active .hidden",
-            "systemctl kill -s HUP gossip",
+            "systemctl freeze -s HUP gossip",
             "systemctl list-timers",
             "systemctl isolate multi-user.target",
             "systemctl --user status",
