@@ -183,6 +183,9 @@ fn timeouts(file: &UnitFile, unit: &mut Draft) {
     if let Some(stop) = last("TimeoutStopSec") {
         let value = if is_unlimited(&stop.value) { word(LONGEST_TIMEOUT) } else { duration(&stop.value) };
         unit.set(&stop.key, "stop-timeout", value);
+        if is_unlimited(&stop.value) {
+            unit.note(format!("{}: a shutdown waits only as long as the container's runtime, or --budget", stop.key));
+        }
     }
 
     match file.take("KillMode") {

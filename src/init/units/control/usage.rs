@@ -16,7 +16,7 @@ pub const OPTIONS: &[(&str, &str)] = &[
     ("--units FILE", "use this unit table; /etc/cluster-os: the default one"),
     ("--check", "print every mistake in the unit table, and start nothing"),
     ("--mode MODE", "either container or appliance (PC, VM); detected by default"),
-    ("--budget TIME", "limit for a whole shutdown; by default only units have timeouts"),
+    ("--budget TIME", "time limit for a whole shutdown; by default none"),
     ("-v, --verbose", "log more; if given twice, log every signal and orphan"),
     ("--log-level NAME", "with a unit table: off, error, warn, info or debug"),
     ("-s", "adopt orphans; needed only when run as tini or dumb-init"),

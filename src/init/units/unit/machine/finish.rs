@@ -171,6 +171,8 @@ mod tests {
             left: None,
             quiet: false,
             group_signalled: false,
+            signalled_early: false,
+            terminated: false,
         };
         let asked = stop(StopStep::Signalled(None), None);
         let late = stop(StopStep::Signalled(None), Some(DownReason::StartTimeout(std::time::Duration::ZERO)));

@@ -341,8 +341,6 @@ impl UnitRuntime {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
     use crate::unit::event::{Action, Event, ExitReason, Goal, Pid};
     use crate::unit::machine::{Machine, Options};
