@@ -79,6 +79,7 @@ fn messages_of_syslog_are_lines() {
     node.wait_for("log/cluster-os/syslog.log", "Z flood: 3000\n");
     assert_eq!(node.read("log/cluster-os/syslog.log").matches("Z flood: ").count(), 3000);
 
+    node.wait_state("floods", "done");
     node.signal(libc::SIGTERM);
     assert_eq!(node.end(), 0);
 }
