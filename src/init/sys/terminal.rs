@@ -11,6 +11,16 @@ pub fn is_foreground(fd: RawFd) -> bool {
     unsafe { libc::isatty(fd) == 1 && libc::tcgetpgrp(fd) == libc::getpgrp() }
 }
 
+/// Makes our process group the foreground group of the terminal `fd`, if `group` is that now. SIGTTOU must be blocked.
+pub fn take_foreground_from(fd: RawFd, group: i32) {
+    // SAFETY: these calls take only a descriptor and a process group.
+    unsafe {
+        if libc::tcgetpgrp(fd) == group {
+            libc::tcsetpgrp(fd, libc::getpgrp());
+        }
+    }
+}
+
 /// Detaches from the controlling terminal `fd`. The kernel then sends us SIGHUP and SIGCONT. These are consumed, and
 /// returned.
 pub fn detach(fd: RawFd) -> SignalSet {

@@ -453,3 +453,28 @@ fn a_terminals_keys_reach_the_command() {
     assert_eq!(terminal.wait().expect("script").code(), Some(6));
     std::fs::remove_dir_all(&dir).expect("taken away");
 }
+
+#[test]
+fn ctrl_c_ends_the_wait_for_what_the_command_has_left() {
+    need!(Command::new("script").arg("--version").output().is_err().then_some("no script(1), of bsdutils"));
+    let dir = kit::directory("terminal-leftover");
+    let (file, ready) = (dir.join("command"), dir.join("ready"));
+    // PID 1 sends TERM to the leftover after it has reaped the command.
+    let leftover = format!("trap 'touch {}' TERM; touch $0.up; while :; do sleep 0.02; done", ready.display());
+    let command = format!("trap '' INT; ({leftover}) & until [ -e $0.up ]; do sleep 0.02; done\n");
+    std::fs::write(&file, command).expect("the command");
+    let call = format!("exec {} --kill-after 1h -- bash {}", kit::init().display(), file.display());
+
+    let mut terminal = Command::new("script")
+        .args(["--quiet", "--return", "--command", &call, "/dev/null"])
+        .stdin(Stdio::piped())
+        .stdout(Stdio::null())
+        .spawn()
+        .expect("script");
+    wait_until("the leftover has had TERM", kit::EVENTUALLY, || ready.exists());
+    terminal.stdin.as_mut().expect("its keyboard").write_all(&[CTRL_C]).expect("a key");
+
+    wait_until("PID 1 exits", kit::EVENTUALLY, || terminal.try_wait().expect("script").is_some());
+    terminal.wait().expect("script");
+    std::fs::remove_dir_all(&dir).expect("taken away");
+}

@@ -30,7 +30,7 @@ use compat::Compat;
 use launch::Launch;
 use sys::program::reexec;
 use sys::signal::Received;
-use sys::{Errno, SignalState, Signals, Wait, descriptor, memory, pidfd, process, signal};
+use sys::{Errno, SignalState, Signals, Wait, descriptor, memory, pidfd, process, signal, terminal};
 use units::control::command_shutdown::{Limits, Requester, Shutdown, Step};
 use units::control::init_compat::LogEvent;
 use units::control::signal::{FORCE_SHUTDOWN, Interrupts};
@@ -166,9 +166,10 @@ pub fn run(mut options: Options, signal_state: SignalState, foreign: Vec<Foreign
     wrapper.run(options.drill)
 }
 
-/// Classifies the sender of a signal. A process outside of our PID namespace has the pid 0.
+/// Classifies the sender of a signal. A process outside of our PID namespace has the pid 0. A parent that is PID 1
+/// passes the runtime's signal on. Any other parent, such as a script, may never send SIGKILL.
 fn requester(sender: i32) -> Requester {
-    if sender == 0 || sender == process::parent() { Requester::Runtime } else { Requester::Other }
+    if sender == 0 || (sender == 1 && process::parent() == 1) { Requester::Runtime } else { Requester::Other }
 }
 
 impl Wrapper {
@@ -470,6 +471,8 @@ impl Wrapper {
             None => {}
         }
 
+        // The keys of a terminal would go to the group of the command, and no Ctrl-C could hurry the shutdown.
+        terminal::take_foreground_from(0, pid);
         self.compat().command_exited(pid, how);
         self.command = Command::Exited(self.wrap.status(status));
         match &mut self.shutdown {

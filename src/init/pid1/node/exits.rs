@@ -12,7 +12,7 @@ use crate::children::unit_members::{self, Orphans};
 use crate::common::clock::time;
 use crate::common::fault_injection;
 use base::signal::Signal;
-use sys::{Errno, process, signal};
+use sys::{Errno, process, signal, terminal};
 use units::unit::{Event, ExitReason, Pid, Role, UnitId};
 
 /// The maximum number of children reaped in one turn, before signals are read again.
@@ -145,6 +145,10 @@ impl Node {
         if let Some((unit, role)) = self.children.processes.get(&pid).map(|process| (process.unit, process.role)) {
             if role == Role::Main && self.was_out_of_memory(unit, how) {
                 how = ExitReason::OutOfMemory;
+            }
+            // The keys of a terminal would go to the group of the command, and no Ctrl-C could hurry the shutdown.
+            if role == Role::Main && self.machine.unit(unit).is_some_and(|unit| unit.main) {
+                terminal::take_foreground_from(0, pid);
             }
             if role == Role::Probe && how != ExitReason::Code(0) {
                 self.machine.excuse_probe(unit, || self.logs.held_at(unit, time()));

@@ -19,7 +19,7 @@ const KILL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The sender of a stop signal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Requester {
-    /// The container's runtime, or the parent of the init. It has its own timeout, and sends SIGKILL after it.
+    /// The container's runtime, or a PID 1 above the init. It has its own timeout, and sends SIGKILL after it.
     Runtime,
     /// Any other process, such as a script that runs `kill 1`. No SIGKILL may follow.
     Other,
