@@ -218,8 +218,7 @@ pub fn is_shutting_down() -> bool {
     status().is_some_and(|status| status.goal.is_some())
 }
 
-/// Asks PID 1 to reboot the machine, unless it is shutting down already: a second request would kill the pods that are
-/// still stopping.
+/// Asks PID 1 to reboot the machine, unless it is shutting down already.
 pub fn reboot() -> Result<(), Error> {
     if is_shutting_down() { Ok(()) } else { run(&mut initctl(INITCTL, &["reboot"])) }
 }

@@ -139,11 +139,11 @@ fn kill_signals_the_main_process_alone() {
 
     assert_eq!(
         run_from_outside(&node, &["kill", "logd"]),
-        error(1, "unable to send TERM to logd: it belongs to PID 1 itself; nothing was changed")
+        error(1, "unable to send TERM to logd: it belongs to PID 1 itself")
     );
     assert_eq!(
         run_from_outside(&node, &["kill", "-s9", "spare", "web"]),
-        error(1, "unable to send KILL to spare: it is off, and has no main process; nothing was changed")
+        error(1, "unable to send KILL to spare: it is off, and has no main process")
     );
     node.wait_for("events", "usr1\nup\n");
 }

@@ -44,7 +44,7 @@ pub(crate) fn kill(typed: &[String], signal: Signal, target: &Target) -> Result<
         let Some(after) = ask(&document, &status, message, &what, |now| unit(now).requests > requests)? else { break };
         status = after;
         if let Some(refusal) = unit(&status).refusal {
-            error!("unable to {what}: {}; nothing was changed", printable(&refusal));
+            error!("unable to {what}: {}", printable(&refusal));
             code = FAILURE;
         }
     }

@@ -138,7 +138,7 @@ pub const KEYS: &[Key] = &[
         default: "\"10s\"",
         what: "How long the unit has between the stop signal and SIGKILL. A `stop` command has a separate time limit \
         of the same length. In a shutdown, a running job first gets this time to finish. Only PID 1's option `--budget`, \
-        or a hurried shutdown, shortens the limits.",
+        or a hurried shutdown, brings SIGKILL forward.",
         aliases: &["timeout-stop-sec", "grace", "stop-grace-period"],
         parse: |field, draft| put(timeout(field), &mut draft.unit.stop_timeout),
     },
