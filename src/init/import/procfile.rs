@@ -70,6 +70,8 @@ pub(crate) fn translate(path: &str, text: &str, host: &Host<'_>, plan: &mut Plan
         let mut program = Program { is_task: name == RELEASE, ..Program::new(name, name) };
         let argv = shell_line_to_argv(command).map(|words| format!("[{}]", words.join(", ")));
         program.set("exec", argv.unwrap_or_else(|| list(["sh", "-c", command])));
+        // A Procfile cannot ask for a time.
+        program.set_text("stop-timeout", "runtime");
 
         let mut variables = BTreeMap::new();
         if program.is_task {

@@ -350,6 +350,7 @@ fn a_procfile_runs_whole_lines_after_its_release() {
     assert_eq!(commands, ["setup", "sh|-c|migrate && serve", "sh|-c|exec work $PORT"]);
     assert_eq!(units[2].needs[0].unit, UnitId(0));
     assert_eq!(units[2].env["PORT"].as_str(), "5100");
+    assert!(units.iter().all(|unit| unit.follows_runtime));
     assert_eq!(Format::of("node.yaml", "name: a"), Format::Table);
 }
 

@@ -59,3 +59,26 @@ fn another_stop_signal_has_the_whole_timeout_and_is_followed_by_term() {
     scenario.exec("nginx").handle(Event::Shutdown(Goal::Exit)).tick().tick().killed("nginx", SIGKILL);
     scenario.assert_golden("term-before-kill");
 }
+
+/// `db`, and a command beside it.
+fn with_command() -> Vec<Unit> {
+    clusteros_init::units::unit::Table { units: vec![unit("db")] }.with_main(vec!["app".to_owned()]).units
+}
+
+#[test]
+fn the_command_has_as_long_as_the_runtime_waits_also_if_that_asks_second() {
+    let mut scenario = Scenario::without_budget(with_command(), Goal::Exit);
+    scenario.exec("db").exec("main").handle(Event::Shutdown(Goal::Exit));
+    scenario.at(2_000).handle(Event::RuntimeWaits).tick().exit("db", 0);
+    scenario.at(3_600_000).handle(Event::Tick).exit("main", 0).assert_halted_with(Goal::Exit, 0);
+    scenario.assert_golden("runtime-waits");
+}
+
+#[test]
+fn without_the_runtime_a_stop_is_bounded() {
+    let mut scenario = Scenario::without_budget(vec![Unit { follows_runtime: true, ..unit("web") }], Goal::Exit);
+    scenario.exec("web").handle(Event::Request(Request { unit: UnitId(0), wish: Operation::Restart }));
+    scenario.tick().killed("web", SIGKILL).exec("web");
+    scenario.handle(Event::Shutdown(Goal::Exit)).tick().killed("web", SIGKILL);
+    scenario.assert_golden("runtime-does-not-wait");
+}

@@ -307,6 +307,10 @@ impl Lifetime {
                     self.check_recovered()?;
                 }
                 self.event(Event::Shutdown(Goal::Exit))?;
+                // No runtime kills here, so only a budget ends a command that ignores its signal.
+                if self.budget.is_some() {
+                    self.event(Event::RuntimeWaits)?;
+                }
             }
 
             self.event(Event::Tick)?;

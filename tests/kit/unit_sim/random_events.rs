@@ -155,6 +155,7 @@ fn event(random: &mut RandomSource) -> Event {
             Event::Shutdown(random.pick(&[Goal::Exit, Goal::Halt, Goal::Reboot, Goal::PowerOff]))
         }
         11 if random.chance(10) => Event::Hurry,
+        11 if random.chance(20) => Event::RuntimeWaits,
         11 if random.chance(3) => Event::ShutdownWith(random.number() as u8),
         11 => Event::Kill { unit: unit(random), signal: Signal(random.below(64) as i32 + 1) },
         12 => Event::Swept { left: random.below(3) as usize },

@@ -54,6 +54,7 @@ pub fn table(random: &mut RandomSource) -> Table {
     if random.chance(30) {
         let mut main = Unit::new("main", vec!["cmd".into()]);
         main.main = true;
+        main.follows_runtime = true;
         main.restart = Restart::Never;
         main.wants = (0..units.len() as u16).filter(|at| !units[usize::from(*at)].last).map(UnitId).collect();
         units.push(main);

@@ -18,7 +18,7 @@ use crate::children::sweep::{self, ForeignChild, Sweep};
 use crate::children::{reaping, refused_signals};
 use crate::common::clock::time;
 use crate::common::log_throttle::LogThrottle;
-use crate::common::platform::Platform;
+use crate::common::platform::{Platform, requester};
 use crate::common::{exit, fault_injection, logger};
 use crate::options::Options;
 use crate::options::progress::{FaultTimes, Progress};
@@ -164,12 +164,6 @@ pub fn run(mut options: Options, signal_state: SignalState, foreign: Vec<Foreign
     }
 
     wrapper.run(options.drill)
-}
-
-/// Classifies the sender of a signal. A process outside of our PID namespace has the pid 0. A parent that is PID 1
-/// passes the runtime's signal on. Any other parent, such as a script, may never send SIGKILL.
-fn requester(sender: i32) -> Requester {
-    if sender == 0 || (sender == 1 && process::parent() == 1) { Requester::Runtime } else { Requester::Other }
 }
 
 impl Wrapper {

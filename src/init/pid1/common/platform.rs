@@ -1,10 +1,11 @@
-//! Finds out whether PID 1 runs in a container or as the first process of a machine.
+//! Finds out whether PID 1 runs in a container or as the first process of a machine, and who sends it signals.
 
 use std::env;
 
 use sys::machine::power;
 use sys::process;
 use units::control::Mode;
+use units::control::command_shutdown::Requester;
 use units::unit::named_enum::named;
 
 named! {
@@ -39,4 +40,10 @@ pub fn detect() -> Platform {
     // setting.
     let initial = process::is_in_initial_namespace("self").unwrap_or_else(|_| power::catch_ctrl_alt_del().is_ok());
     if initial { Platform::Appliance } else { Platform::Container }
+}
+
+/// Classifies the sender of a signal. A process outside of our PID namespace has the pid 0. A parent that is PID 1
+/// passes the runtime's signal on. Any other parent, such as a script, may never send SIGKILL.
+pub fn requester(sender: i32) -> Requester {
+    if sender == 0 || (sender == 1 && process::parent() == 1) { Requester::Runtime } else { Requester::Other }
 }

@@ -8,11 +8,12 @@ use super::Node;
 use crate::children::refused_signals;
 use crate::common::clock::time;
 use crate::common::fault_injection;
-use crate::common::platform::Platform;
+use crate::common::platform::{Platform, requester};
 use crate::control::request;
 use base::signal::{self, Signal};
 use sys::process;
 use sys::signal::{FIRST_QUEUED, Received};
+use units::control::command_shutdown::Requester;
 use units::control::signal::{FORCE_RELOAD, FORCE_SHUTDOWN, QUIET_STATUS};
 use units::control::{SignalAction, meaning};
 use units::unit::{Event, Role};
@@ -74,6 +75,9 @@ impl Node {
                     && self.platform == Platform::Container
                     && self.state.interrupts.is_ctrl_c(received.kernel, received.pid);
                 self.dispatch(Event::Shutdown(goal));
+                if self.platform == Platform::Container && requester(received.pid) == Requester::Runtime {
+                    self.dispatch(Event::RuntimeWaits);
+                }
                 if received.value == Some(FORCE_SHUTDOWN) || (is_ctrl_c && !is_first) {
                     self.dispatch(Event::Hurry);
                 }

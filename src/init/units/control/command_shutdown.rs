@@ -8,7 +8,7 @@ use base::Time;
 /// The time between SIGTERM and SIGKILL for the orphans of a command that has ended by itself, or was killed.
 const ORPHAN_GRACE: Duration = Duration::from_secs(5);
 /// That time after a request of [`Requester::Other`]. Kubernetes waits as long by default.
-const REQUESTED_GRACE: Duration = Duration::from_secs(30);
+pub(crate) const REQUESTED_GRACE: Duration = Duration::from_secs(30);
 /// How long `docker stop` waits by default.
 const USUAL_RUNTIME_TIMEOUT: Duration = Duration::from_secs(10);
 /// The limit of every grace after a Ctrl-C.

@@ -215,6 +215,8 @@ pub enum Event {
     Forwarded(Signal),
     /// Shut down. A further request changes nothing.
     Shutdown(Goal),
+    /// The container's runtime has asked for the shutdown in progress. It sends SIGKILL after a timeout of its own.
+    RuntimeWaits,
     /// The owner does not wait for the shutdown in progress: every timeout is limited to a second. A second one kills.
     Hurry,
     /// The result of [`Action::Sweep`]. It is the next event after that action.

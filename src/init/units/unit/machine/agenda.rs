@@ -2,8 +2,8 @@
 //! to, and those whose deadline has passed. So the cost does not depend on the number of units.
 
 use super::runtimes::BitSet;
-use super::shutdown::{NEVER, NodePhase};
-use super::state::UnitRuntime;
+use super::shutdown::NodePhase;
+use super::state::{NEVER, UnitRuntime};
 use crate::unit::table::dependency_index::edges;
 use crate::unit::{Machine, UnitId};
 use base::Time;

@@ -122,6 +122,7 @@ impl Machine {
             Event::Kill { unit, signal } => self.kill_requested(unit, signal),
             Event::ShutdownWith(status) => self.status_requested(now, status),
             Event::Shutdown(goal) => self.shut_down(now, goal),
+            Event::RuntimeWaits => self.leave_kill_to_runtime(now),
             Event::Hurry => self.hurry(now),
             Event::Forwarded(signal) => self.forwarded(signal),
             Event::Swept { left } => self.swept(now, left),

@@ -2,14 +2,13 @@
 
 use std::time::Duration;
 
-use super::state::{State, Stop, StopStep, UnitRuntime};
+use super::state::{NEVER, State, Stop, StopStep, UnitRuntime};
+use crate::control::command_shutdown::REQUESTED_GRACE;
 use crate::unit::table::dependency_index::{edges, numbered};
 use crate::unit::table::{DEFAULT_STOP_TIMEOUT, Kind, Unit, UnitId};
 use crate::unit::{Action, Goal, Kill, Level, Machine, Pid, Role, Target, Verdict, messages};
 use base::{Signal, Time};
 
-/// No deadline.
-pub(super) const NEVER: Time = Time::from_nanos(u64::MAX);
 /// The limit of every timeout in a hurried shutdown.
 const HURRIED_TIMEOUT: Duration = Duration::from_secs(1);
 /// The time between SIGTERM and SIGKILL for orphans. If none are left, the shutdown continues at once.
@@ -50,6 +49,8 @@ pub(crate) struct ShutdownProgress {
     pub started: Time,
     /// The time at which the budget is used up; [`NEVER`] without a budget.
     pub until: Time,
+    /// The container's runtime has asked for the shutdown, and ends it with SIGKILL.
+    pub runtime_waits: bool,
     /// The owner does not wait: no timeout is longer than [`HURRIED_TIMEOUT`].
     pub hurried: bool,
     /// Everything is killed without waiting.
@@ -145,7 +146,7 @@ impl Machine {
         }
 
         let until = self.options.budget.map_or(NEVER, |budget| now + budget);
-        self.phase = NodePhase::Stopping(ShutdownProgress { goal, started: now, until, hurried: false, forced: false });
+        self.phase = NodePhase::Stopping(ShutdownProgress { goal, started: now, until, ..ShutdownProgress::default() });
         self.judge_set_up();
         self.clear_wanted();
         self.limit_running_stops(now);
@@ -154,6 +155,26 @@ impl Machine {
         for (id, unit) in numbered(&self.table) {
             if let Some(end) = self.end_of_job_time(id) {
                 self.queue.push_back(Action::Log(Level::Info, messages::awaiting_job(unit, end.since(now))));
+            }
+        }
+    }
+
+    /// Lifts the timeout of the units that follow the runtime, also if their stop has begun.
+    pub(crate) fn leave_kill_to_runtime(&mut self, now: Time) {
+        let NodePhase::Stopping(progress) = &mut self.phase else { return };
+        if progress.runtime_waits || progress.hurried || progress.forced {
+            return;
+        }
+        progress.runtime_waits = true;
+
+        let followers: Vec<UnitId> =
+            numbered(&self.table).filter(|(_, unit)| unit.follows_runtime).map(|(id, _)| id).collect();
+        for id in followers {
+            let until = self.end_of_budget_share(now, id);
+            if let Some((_, UnitRuntime { state: State::Stopping(stop), .. })) = self.unit_mut(id)
+                && matches!(stop.step, StopStep::Signalled(_) | StopStep::GroupLeftovers { killed: false, .. })
+            {
+                stop.deadline = stop.deadline.max(until);
             }
         }
     }
@@ -199,7 +220,7 @@ impl Machine {
     fn limit_to_budget(&self, now: Time, timeout: Duration, others_stop_later: impl Fn() -> bool) -> Duration {
         match self.phase {
             NodePhase::Stopping(progress) if progress.hurried => timeout.min(HURRIED_TIMEOUT),
-            NodePhase::Stopping(progress) if !progress.forced && others_stop_later() => {
+            NodePhase::Stopping(progress) if !progress.forced && progress.until < NEVER && others_stop_later() => {
                 timeout.min(progress.until.since(now) / 2)
             }
             _ => timeout,
@@ -276,7 +297,12 @@ impl Machine {
 
     /// How long a step of this unit's stop may take within its `stop-timeout`, if it begins now.
     pub(crate) fn stop_step_timeout(&self, now: Time, id: UnitId) -> Duration {
-        self.time_limit(now, id, self.unit(id).map_or(Duration::ZERO, |unit| unit.stop_timeout))
+        let timeout = self.unit(id).map_or(Duration::ZERO, |unit| match self.phase {
+            NodePhase::Stopping(progress) if unit.follows_runtime && progress.runtime_waits => Duration::MAX,
+            NodePhase::Stopping(_) if unit.follows_runtime => REQUESTED_GRACE,
+            _ => unit.stop_timeout,
+        });
+        self.time_limit(now, id, timeout)
     }
 
     /// Limits the deadlines of units that were already stopping when the shutdown began, as if they began to stop now.

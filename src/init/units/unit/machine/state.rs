@@ -44,6 +44,9 @@ pub(crate) enum State {
     Failed(DownReason),
 }
 
+/// No deadline.
+pub(super) const NEVER: Time = Time::from_nanos(u64::MAX);
+
 /// A stop in progress.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Stop {
@@ -522,7 +525,7 @@ impl UnitRuntime {
         match &self.state {
             State::Backoff { until, .. } => Some(*until),
             State::Starting { deadline, .. } => *deadline,
-            State::Stopping(stop) => Some(stop.deadline),
+            State::Stopping(stop) => (stop.deadline < NEVER).then_some(stop.deadline),
             State::Up { .. } => self.stopping_deadline,
             State::Off | State::Skipped(_) | State::Waiting | State::Done | State::Stuck { .. } | State::Failed(_) => {
                 None

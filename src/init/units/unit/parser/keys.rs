@@ -4,6 +4,7 @@ use super::attribute_keys::{self, absolute, user_or_group};
 use super::service_keys::{self, exit_rules, optional_timeout, references, timeout};
 pub use super::value::Key;
 use super::{cgroup_keys, probe_keys, signal_keys};
+use crate::unit::table::DEFAULT_STOP_TIMEOUT;
 use crate::unit::table::cgroup::Knob;
 
 /// Every key, in the order of the help.
@@ -134,13 +135,18 @@ pub const KEYS: &[Key] = &[
     },
     Key {
         name: "stop-timeout",
-        values: "a duration, such as \"10s\"",
+        values: "a duration, such as \"10s\", or \"runtime\"",
         default: "\"10s\"",
         what: "How long the unit has between the stop signal and SIGKILL. A `stop` command has a separate time limit \
         of the same length. In a shutdown, a running job first gets this time to finish. Only PID 1's option `--budget`, \
-        or a hurried shutdown, brings SIGKILL forward.",
+        or a hurried shutdown, brings SIGKILL forward. With \"runtime\", SIGKILL is left to a container's runtime that has \
+        asked for the shutdown. It comes after 30 s in any other shutdown, and after 10 s outside of one.",
         aliases: &["timeout-stop-sec", "grace", "stop-grace-period"],
-        parse: |field, draft| put(timeout(field), &mut draft.unit.stop_timeout),
+        parse: |field, draft| {
+            draft.unit.follows_runtime = field.value.get_ref().as_str() == Some("runtime");
+            let timeout = if draft.unit.follows_runtime { Some(DEFAULT_STOP_TIMEOUT) } else { timeout(field) };
+            put(timeout, &mut draft.unit.stop_timeout)
+        },
     },
     Key {
         name: "stop-signal",

@@ -122,6 +122,7 @@ record! {
         goal: required "goal",
         started: required "begun",
         until: required "until",
+        runtime_waits: defaulted "runtime-waits",
         hurried: defaulted "hurried",
         forced: defaulted "forced",
     }

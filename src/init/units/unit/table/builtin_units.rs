@@ -63,6 +63,7 @@ impl Table {
         main.description = "the command of the command line".to_owned();
         main.restart = Restart::Never;
         main.main = true;
+        main.follows_runtime = true;
         main.wants = (0u16..)
             .map(UnitId)
             .zip(&self.units)

@@ -115,6 +115,7 @@ fn compare(found: &mut Difference, old_table: &Table, old: &Unit, new_table: &Ta
         success_exit,
         start_timeout,
         stop_timeout,
+        follows_runtime,
         stop_signal,
         reload_signal,
         stop,
@@ -162,7 +163,12 @@ fn compare(found: &mut Difference, old_table: &Table, old: &Unit, new_table: &Ta
     found.compare("permanent-exit", InPlace, permanent_exit, &new.permanent_exit);
     found.compare("success-exit", InPlace, success_exit, &new.success_exit);
     found.compare("start-timeout", InPlace, start_timeout, &new.start_timeout);
-    found.compare("stop-timeout", InPlace, stop_timeout, &new.stop_timeout);
+    found.compare(
+        "stop-timeout",
+        InPlace,
+        &(stop_timeout, follows_runtime),
+        &(&new.stop_timeout, &new.follows_runtime),
+    );
     found.compare("stop-signal", InPlace, stop_signal, &new.stop_signal);
     found.compare("reload-signal", InPlace, reload_signal, &new.reload_signal);
     found.compare("stop", InPlace, stop, &new.stop);

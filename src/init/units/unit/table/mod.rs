@@ -84,6 +84,8 @@ pub struct Unit {
     pub start_timeout: Option<Duration>,
     /// `stop-timeout`: the timeout of the `stop` command, and again from the stop signal to SIGKILL.
     pub stop_timeout: Duration,
+    /// `stop-timeout = "runtime"`: in a shutdown, the time until SIGKILL depends on who has asked for it.
+    pub follows_runtime: bool,
     /// `stop-signal`; SIGCONT follows it.
     pub stop_signal: Signal,
     /// `reload-signal`: the signal that `initctl reload UNIT` sends to the main process.
@@ -144,6 +146,7 @@ impl Unit {
             success_exit: None,
             start_timeout: None,
             stop_timeout: DEFAULT_STOP_TIMEOUT,
+            follows_runtime: false,
             stop_signal: Signal::TERM,
             reload_signal: None,
             stop: None,
