@@ -11,10 +11,10 @@ use kit::need;
 use kit::{Node, Plan};
 
 /// The script of a server. `sh @/script NAME` appends the stop signals that it gets to the file NAME, and exits once
-/// the file `end` exists.
+/// the file `end` or `NAME.end` exists.
 const SERVER: &str = "for signal in HUP INT QUIT TERM; do trap \"echo $signal >>@/$1\" $signal; done
     echo up >@/$1.up
-    until [ -e @/end ]; do sleep 0.02; done";
+    until [ -e @/end ] || [ -e @/$1.end ]; do sleep 0.02; done";
 
 /// Starts a node whose command is a shell. The shell starts a daemon in a new session, and then runs `script`. At a
 /// signal, the shell exits only after the server has recorded that signal. Otherwise a second, equal signal could be
@@ -83,10 +83,36 @@ fn the_server_of_a_command_beside_a_table_gets_one_signal() {
     let mut node = start(plan, kit::LONG_BUDGET, IN_THE_GROUP);
 
     node.signal(libc::SIGTERM);
+    node.wait_for("server", "TERM");
+    std::fs::write(node.dir.join("server.end"), "").expect("the end of the server");
     node.wait_for("daemon", "TERM");
     std::fs::write(node.dir.join("end"), "").expect("the end");
     node.end();
     assert_eq!(node.read("server"), "TERM\n");
+}
+
+/// Tags: host, loop, guest-slow, emulated
+#[test]
+fn the_units_stop_after_the_group_of_the_command() {
+    need!(kit::no_namespaces());
+    // `late` starts only after the TERM was sent.
+    let script = format!(
+        "{IN_THE_GROUP}
+         trap 'sh @/script late & until [ -s @/late.up ]; do sleep 0.02; done; finish' TERM
+         echo up >@/shell.up"
+    );
+    let plan = Plan::new("order").table("[unit.db]\nexec = [\"sleep\", \"1000\"]\n");
+    let mut node = start(plan, kit::LONG_BUDGET, &script);
+    node.wait_for("shell.up", "up");
+
+    node.signal(libc::SIGTERM);
+    node.wait_for("late", "TERM");
+    node.wait_state("main", "stopping");
+    node.wait_state("db", "up");
+
+    std::fs::write(node.dir.join("end"), "").expect("the end");
+    node.end();
+    assert_eq!(["server", "late"].map(|name| node.read(name)), ["TERM\n"; 2]);
 }
 
 #[test]

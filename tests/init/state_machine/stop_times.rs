@@ -82,3 +82,12 @@ fn without_the_runtime_a_stop_is_bounded() {
     scenario.handle(Event::Shutdown(Goal::Exit)).tick().killed("web", SIGKILL);
     scenario.assert_golden("runtime-does-not-wait");
 }
+
+#[test]
+fn the_stop_of_the_command_lasts_until_the_server_behind_its_shell_has_exited() {
+    let mut scenario = Scenario::new(with_command());
+    scenario.exec("db").exec("main").handle(Event::Shutdown(Goal::Exit)).handle(Event::RuntimeWaits);
+    scenario.group_survives(true).killed("main", SIGTERM).at(25_000).handle(Event::Tick);
+    scenario.group_survives(false).tick().exit("db", 0).assert_halted_with(Goal::Exit, 143);
+    scenario.assert_golden("server-behind-the-command");
+}

@@ -156,6 +156,13 @@ impl Sweep {
         Some(self.left.len())
     }
 
+    /// Sends the child `pid` its SIGTERM ahead of the sweep, unless it has had one.
+    pub fn terminate(&mut self, pid: i32) {
+        if self.signalled.insert((pid, SIGTERM)) && self.stop_signal(pid) != Some(SIGTERM) {
+            self.send(pid, SIGTERM);
+        }
+    }
+
     /// Sends the child `pid` the wanted signal, or defers that.
     fn signal_child(&mut self, pid: i32, may_defer: bool) {
         let is_term = self.wanted == SIGTERM;

@@ -226,6 +226,17 @@ impl Children {
         scope: SignalScope,
         orphans: &mut Orphans,
     ) -> Event {
+        if machine.unit(id).is_some_and(|unit| unit.main) {
+            // The command has no mark, so only its group is known. As without a table, a process that the stop signal
+            // has missed gets SIGTERM once it is an orphan.
+            for &pid in orphans.get(self, machine) {
+                if process::group(pid) == Some(group.0) && process::is_child(pid) {
+                    self.sweep.terminate(pid);
+                }
+            }
+            return Event::LeftoversFound { unit: id, left: self.group_is_alive(machine, id, group), new_main: None };
+        }
+
         let searches_whole_unit = machine.unit(id).is_some_and(|unit| unit.searches_whole_unit(scope));
         let mut members = if searches_whole_unit { self.members(machine, id, orphans) } else { Vec::new() };
 

@@ -120,6 +120,7 @@ impl Machine {
     /// Handles the exit of a unit's main process.
     fn main_ended(&mut self, now: Time, id: UnitId, pid: Pid, how: ExitReason) {
         let forced = self.phase.forced();
+        let stops_units = self.phase.stops_units();
         let Some((unit, runtime)) = self.unit_mut(id) else { return };
         let main = unit.main;
         let sets_status = unit.supervisor.as_ref().is_some_and(|rules| rules.sets_status);
@@ -143,10 +144,14 @@ impl Machine {
             Some(_) => unit.kill == Kill::Cgroup,
             None => unit.kill != Kill::Main || may_have_daemonized,
         };
-        let handles_leftovers = follows_others && !main && !keeps_tasks && exec_error.is_none();
+        // A shell dies of the stop signal at once, so a shutdown waits for the server behind it. What the command leaves
+        // behind at any other end is left to the sweep.
+        let is_stopped_command =
+            main && stops_units && matches!(runtime.state, State::Stopping(Stop { step: StopStep::Signalled(_), .. }));
+        let handles_leftovers = follows_others && (!main || is_stopped_command) && !keeps_tasks && exec_error.is_none();
         let kills_at_once = handles_leftovers && (forced || matches!(runtime.state, State::Stuck { .. }));
 
-        let scope = if runtime.group_was_signalled(unit) { SignalScope::Others } else { SignalScope::All };
+        let scope = if main || runtime.group_was_signalled(unit) { SignalScope::Others } else { SignalScope::All };
         let target = runtime.target(unit, pid);
         let group = runtime.group.take().unwrap_or(pid);
         let leftovers = (handles_leftovers && !kills_at_once).then_some((group, scope));

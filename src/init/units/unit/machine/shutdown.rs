@@ -415,15 +415,15 @@ impl Machine {
         }
     }
 
-    /// The time between SIGTERM and SIGKILL for orphans. The server behind the shell of the main command is one of
-    /// them, and gets the `stop-timeout` of that command.
+    /// The time between SIGTERM and SIGKILL for orphans. What the main command leaves behind is among them, and
+    /// gets the `stop-timeout` of that command.
     fn orphan_grace(&self) -> Duration {
         let main = self.table.units.iter().find(|unit| unit.main);
         main.map_or(ORPHAN_GRACE, |main| main.stop_timeout.max(ORPHAN_GRACE))
     }
 
-    /// Whether `signal` to the group of `pid` is a stop signal of this shutdown, and the stop ends with that process.
-    /// The sweep then finds the rest of the group.
+    /// Whether `signal` to the group of `pid` is a stop signal of this shutdown, and the rest of the group gets further
+    /// signals only from the sweep.
     pub fn leaves_group_to_sweep(&self, pid: Pid, signal: Signal) -> bool {
         let Some((id, Role::Main)) = self.owner(pid) else { return false };
         let Some(unit) = self.unit(id) else { return false };
