@@ -25,6 +25,8 @@ pub struct Scenario {
     new_main: Option<i32>,
     /// The error of the next fork, by unit index.
     fork_errors: BTreeMap<u16, Errno>,
+    /// Whether the test itself answers the scans for leftover processes.
+    delays_scans: bool,
     /// The transcript.
     text: String,
 }
@@ -58,6 +60,7 @@ impl Scenario {
             group_survives: false,
             new_main: None,
             fork_errors: BTreeMap::new(),
+            delays_scans: false,
             text: String::new(),
         };
         scenario.drain(false);
@@ -266,6 +269,12 @@ impl Scenario {
         self
     }
 
+    /// Leaves the scans unanswered, as PID 1 does until it has reaped the main process.
+    pub fn delay_scans(&mut self) -> &mut Scenario {
+        self.delays_scans = true;
+        self
+    }
+
     /// Sets the number of orphans that the final kill of all processes finds.
     pub fn orphans(&mut self, left: usize) -> &mut Scenario {
         self.orphans = left;
@@ -406,6 +415,7 @@ impl Scenario {
                     self.machine.handle(self.now, Event::Spawned { unit, role, outcome });
                 }
                 Action::Sweep { .. } => self.machine.handle(self.now, Event::Swept { left: self.orphans }),
+                Action::FindLeftovers { .. } if self.delays_scans => {}
                 Action::FindLeftovers { unit, scope, .. } => {
                     let new_main = match self.new_main.take() {
                         Some(pid) if scope == SignalScope::None => {

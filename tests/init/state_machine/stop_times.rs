@@ -91,3 +91,14 @@ fn the_stop_of_the_command_lasts_until_the_server_behind_its_shell_has_exited() 
     scenario.group_survives(false).tick().exit("db", 0).assert_halted_with(Goal::Exit, 143);
     scenario.assert_golden("server-behind-the-command");
 }
+
+#[test]
+fn term_follows_the_exit_of_the_main_process_only_if_a_process_is_left() {
+    let quits = |name| Unit { stop_signal: Signal(libc::SIGQUIT), ..unit(name) };
+    let found = |id, left| Event::LeftoversFound { unit: UnitId(id), left, new_main: None };
+    let mut scenario = Scenario::without_budget(vec![quits("alone"), quits("parent")], Goal::Exit);
+    scenario.exec("alone").exec("parent").handle(Event::Shutdown(Goal::Exit)).delay_scans();
+    scenario.at(9_500).exit("parent", 0).handle(found(1, true)).handle(found(1, false));
+    scenario.tick().at(12_000).exit("alone", 0).handle(found(0, false));
+    scenario.assert_golden("term-only-for-leftovers");
+}

@@ -27,8 +27,12 @@ impl Machine {
         match stop.step {
             StopStep::Command(Some(_)) | StopStep::Finish(Some(_)) => Some(stop.deadline),
             StopStep::Signalled(_) if has_other_signal && stop.main.is_some() => Some(stop.deadline),
-            StopStep::GroupLeftovers { killed: false, .. } if has_other_signal && unit.kill != Kill::Main => {
-                Some(self.last_signal_time(unit).map_or(stop.deadline, |last| last.min(stop.deadline)))
+            StopStep::GroupLeftovers { killed: false, next_poll, .. }
+                if has_other_signal && unit.kill != Kill::Main =>
+            {
+                // While a scan awaits its answer, `next_poll` equals the deadline, and no process may be left.
+                let last = self.last_signal_time(unit).filter(|_| next_poll != stop.deadline);
+                Some(last.map_or(stop.deadline, |last| last.min(stop.deadline)))
             }
             _ => None,
         }
