@@ -206,7 +206,7 @@ fn an_agent_forwards_the_api_until_it_is_drained_or_expelled() {
         Vec::from_iter(invitation.lines().filter(|line| line.contains("192.0.2.50"))),
         ["NODE_VIRTUAL_IP=192.0.2.50"]
     );
-    site.expect_output(2, &["invite"], &format!("\nvirtual_ip: \"{ADDRESS}\"\n"));
+    site.expect_output(2, &["invite"], &format!("\n    virtual_ip: \"{ADDRESS}\"\n"));
 
     let kubelet = Server::kubelet(&site.nodes[0].node);
     let credentials = site.nodes[2].node.root.join("var/lib/rancher/k3s/agent");
