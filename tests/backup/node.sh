@@ -25,7 +25,7 @@ cd "$work" || exit 70
 root=$work/root storage=$work/root/var/lib/rancher/k3s/storage
 photos=$storage/pvc-1_default_photos
 password='a password: #1' to=rest:http://owner:server-secret@127.0.0.1:8000
-key=AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=
+key=AQIDBAUGBwgJCgsMDQ4PEBESExQVFhcYGRobHB0eHyA=
 
 agent() { node-agent --root "$root" "$@" </dev/null; }
 # Runs restic itself on the repository of the node.

@@ -8,7 +8,7 @@ set -uo pipefail
 . "$(dirname "${BASH_SOURCE[0]}")/check.sh"
 
 image=cluster-os-node:k3s
-key=AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=
+key=AQIDBAUGBwgJCgsMDQ4PEBESExQVFhcYGRobHB0eHyA=
 # These are the `podman run` flags from the guide, without the privileges that k3s needs. This guest has no container
 # network and no service that runs healthchecks.
 words=(

@@ -57,7 +57,7 @@ start_device() {
     else
         mkdir -p "$root/etc/cluster-os"
         printf 'discovery:\n  advertise: 192.0.2.%s\nnetworking:\n  interface: %s\n' "$(($2 + 1))" "$3" >"$root/etc/cluster-os/node.yaml"
-        local node=(env NODE_NAME="$3" CLUSTER_AUTH_KEY=AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8= ip netns exec "${ends[$2]}" "$1" --root "$root")
+        local node=(env NODE_NAME="$3" CLUSTER_AUTH_KEY=AQIDBAUGBwgJCgsMDQ4PEBESExQVFhcYGRobHB0eHyA= ip netns exec "${ends[$2]}" "$1" --root "$root")
         "${node[@]}" init >"$root.log" 2>&1
         "${node[@]}" wg0 >>"$root.log" 2>&1 &
     fi

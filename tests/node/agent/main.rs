@@ -23,7 +23,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-const KEY: &str = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=";
+const KEY: &str = "AQIDBAUGBwgJCgsMDQ4PEBESExQVFhcYGRobHB0eHyA=";
 const KEY_ADVICE: &str = "make one with 'head -c 32 /dev/urandom | base64' and give every node of the cluster the same";
 
 /// The root directory of a node, for `--root`.
@@ -265,7 +265,7 @@ fn info_prints_the_identity_and_no_secret() {
          wireguard key t1mnTfOpDcJgElw1bzVDsgZ7bsXk7+7pZLMjzwatXm4=\n\
          mesh address  10.42.227.168 in 10.42.0.0/16\n\
          mesh IPv6     fde2:1b26:8c8:0:6674:3ac4:5e71:2d66 in fde2:1b26:8c8::/64\n\
-         cluster keys  d33459ed\n\
+         cluster keys  d5b1e8e8\n\
          versions      node-agent {}, member record 1\n",
         env!("CARGO_PKG_VERSION")
     );
@@ -280,7 +280,7 @@ fn info_prints_the_identity_and_no_secret() {
         "address": "10.42.227.168",
         "subnet": "10.42.0.0/16",
         "ula": "fde2:1b26:8c8:0:6674:3ac4:5e71:2d66",
-        "cluster_keys": ["d33459ed"],
+        "cluster_keys": ["d5b1e8e8"],
         "program": env!("CARGO_PKG_VERSION"),
         "record": "1",
     });
@@ -312,9 +312,9 @@ fn the_keyring_is_created_once_and_then_overrides_the_configured_key() {
     let result = node.init(&[]);
     assert_eq!((result.code, node.text(KEYRING)), (Some(0), rotated), "{}", result.err);
     assert!(!result.err.contains("keyring holds"), "{}", result.err);
-    kit::assert_contains(node.run(&["info"], &[]).out, "\ncluster keys  45e4cf33, d33459ed\n");
+    kit::assert_contains(node.run(&["info"], &[]).out, "\ncluster keys  45e4cf33, d5b1e8e8\n");
     let tags: serde_json::Value = serde_json::from_str(&node.text(SERF)).unwrap();
-    assert_eq!(tags["tags"]["keys"], "45e4cf33d33459ed");
+    assert_eq!(tags["tags"]["keys"], "45e4cf33d5b1e8e8");
 
     // The keyring after the configured key has been removed from it.
     node.write(KEYRING, &format!("[\n  \"{new}\"\n]"));
@@ -323,7 +323,7 @@ fn the_keyring_is_created_once_and_then_overrides_the_configured_key() {
     assert!(
         result.err.contains(
             "info: the cluster's key was changed: /var/lib/cluster-os/keyring holds 45e4cf33, and counts before the configured \
-             d33459ed\n"
+             d5b1e8e8\n"
         ),
         "{}",
         result.err
@@ -358,7 +358,7 @@ fn another_configured_key_makes_the_keyring_anew_and_damage_does_not() {
     let result = node.init(&[("CLUSTER_AUTH_KEY", new)]);
     assert!(
         result.err.contains(
-            "warning: the configured key is 45e4cf33 now and was d33459ed: /var/lib/cluster-os/keyring held d33459ed, and is made \
+            "warning: the configured key is 45e4cf33 now and was d5b1e8e8: /var/lib/cluster-os/keyring held d5b1e8e8, and is made \
              anew from it\n"
         ),
         "{}",

@@ -11,7 +11,7 @@ use super::{KEY, Sandbox};
 use kit::need;
 
 /// The token that HKDF derives from [`KEY`], computed by Python's hmac.
-const TOKEN: &str = "4f6af662eb4cb636c0ab6d5283dc7880c2b6575b45e72567cce0550298b561f9";
+const TOKEN: &str = "cc53bde388c8dce1dd8e1d2720ac19759a8feea2fe6b3541dd08cc758fd45c59";
 
 #[test]
 fn the_first_server() {

@@ -12,9 +12,9 @@ use crate::running_node::{Process, gossipd};
 use kit::need;
 use kit::{EVENTUALLY, wait_until, within};
 
-const KEY: &str = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=";
+const KEY: &str = "AQIDBAUGBwgJCgsMDQ4PEBESExQVFhcYGRobHB0eHyA=";
 /// The token that HKDF derives from [`KEY`], computed by Python's hmac.
-const TOKEN: &str = "4f6af662eb4cb636c0ab6d5283dc7880c2b6575b45e72567cce0550298b561f9";
+const TOKEN: &str = "cc53bde388c8dce1dd8e1d2720ac19759a8feea2fe6b3541dd08cc758fd45c59";
 /// The preflight checks whose repair would change the host outside the test's namespaces.
 const IGNORED: &str = "cgroup-v2 cgroup-namespace controllers evacuated kernel-sysctls inotify modules pids";
 

@@ -23,7 +23,7 @@ use kit::need;
 use kit::{EVENTUALLY, wait_until, within};
 
 /// The key of the nodes' configuration, and another one. Each is a pair: the fingerprint, and the key in base64.
-pub const OLD: (&str, &str) = ("d33459ed", "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=");
+pub const OLD: (&str, &str) = ("d5b1e8e8", "AQIDBAUGBwgJCgsMDQ4PEBESExQVFhcYGRobHB0eHyA=");
 pub const NEW: (&str, &str) = ("45e4cf33", "Hx4dHBsaGRgXFhUUExIREA8ODQwLCgkIBwYFBAMCAQA=");
 
 /// The maximum round-trip time of a packet.
@@ -176,11 +176,11 @@ fn change_key_under_traffic(second: Gossip) {
         assert_keys_command(
             two,
             &["use", NEW.0],
-            "key 45e4cf33 is in use on 2 of 2 nodes; 'node-agent keys remove d33459ed' removes the old one",
+            "key 45e4cf33 is in use on 2 of 2 nodes; 'node-agent keys remove d5b1e8e8' removes the old one",
         );
         let new = await_new_psk(&cluster, &first);
         wait_until("the new key in use", SETTLE_TIMEOUT, || listed(one) == [row(NEW.0, 2, 2), row(OLD.0, 2, 0)]);
-        assert_keys_command(one, &["remove", OLD.1], "key d33459ed is gone from 2 of 2 nodes");
+        assert_keys_command(one, &["remove", OLD.1], "key d5b1e8e8 is gone from 2 of 2 nodes");
         wait_until("the old key gone", SETTLE_TIMEOUT, || listed(two) == [row(NEW.0, 2, 2)]);
         assert_eq!(await_new_psk(&cluster, &first), new);
 
@@ -276,7 +276,7 @@ fn a_key_change_that_would_lock_a_node_out_is_refused() {
     assert_eq!(code, Some(0));
     assert_eq!(
         list.as_str(),
-        "KEY       HELD BY         USED BY\nd33459ed  1 of 1          1\nnode2 does not answer gossip: what is held there is not known\n"
+        "KEY       HELD BY         USED BY\nd5b1e8e8  1 of 1          1\nnode2 does not answer gossip: what is held there is not known\n"
     );
     assert_eq!(kit::read(one.node.root.join("var/lib/cluster-os/keyring")).expect("a keyring"), text);
 

@@ -143,7 +143,7 @@ impl Node {
             name: None,
             join: "",
             ephemeral: "",
-            auth_key: "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=".to_owned(),
+            auth_key: "AQIDBAUGBwgJCgsMDQ4PEBESExQVFhcYGRobHB0eHyA=".to_owned(),
             programs: None,
         };
 

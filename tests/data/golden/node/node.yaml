@@ -17,4 +17,4 @@ roles:
   enabled: []
 logging: {}
 cluster:
-  auth_key: AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=
+  auth_key: AQIDBAUGBwgJCgsMDQ4PEBESExQVFhcYGRobHB0eHyA=

@@ -3,18 +3,17 @@
 use std::time::Duration;
 
 use base::UnixTime;
-use clusteros_init::config::auth_key::AuthKey;
+use clusteros_init::config::NodeYaml;
 use findings::Kind;
 use findings::boot::Boot;
 use k3s_policy::restore::{Intent, Source};
-use k3s_policy::token::Token;
 use k3s_policy::version::Version;
 use node::state::{boots, stored};
 use upkeep::checks::Check;
 use upkeep::k3s_binary::trial::Phase;
 
 use super::{Release, assert_keeps, json_at, read_whole};
-use crate::KEY;
+use crate::YAML;
 
 /// A boot whose id is in none of the stored files.
 fn later_boot() -> Boot {
@@ -82,9 +81,9 @@ fn an_interrupted_restore_of_etcd_keeps_its_step() {
 
 #[test]
 fn the_token_that_an_expelled_node_knows_is_reported() {
-    let token = Token::derive(&AuthKey::parse(KEY).expect("a key").gossip_key());
-
     for release in Release::since("0.3.0") {
+        let config = NodeYaml::parse(release.text(YAML).as_bytes()).config;
+        let token = config.cluster.auth_key.and_then(|key| key.token()).expect("a token");
         let findings = read_whole(&stored::K3S_LEAKS, &release.paths_in("k3s")).findings(&token);
 
         let [finding] = &findings[..] else { panic!("{release:?}: {findings:?}") };
