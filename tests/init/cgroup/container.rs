@@ -104,6 +104,26 @@ fn a_restart_goes_into_the_cgroup_that_is_still_populated() {
 }
 
 #[test]
+fn the_child_of_a_killed_orphan_gets_term_before_its_cgroup_is_killed() {
+    need!(no_cgroup2());
+    let table = r#"
+        [unit.web]
+        exec = ["sh", "-c", 'sh -c "$DEAF" & exec sleep 1000']
+        kill = "main"
+        env.DEAF = 'trap "" TERM; env --default-signal sh -c "$SERVER"; true'
+        env.SERVER = 'trap "echo TERM >>@/got; exit" TERM; echo up >>@/got; sleep 1000 & wait'
+    "#;
+    let tree = Tree::new("below");
+    let mut node = tree.node("below", table, "");
+    node.wait_for("got", "up");
+
+    node.signal(libc::SIGTERM);
+    node.end();
+    assert_eq!(node.read("got"), "up\nTERM\n", "{}", node.read("out"));
+    assert_eq!(tree.procs("web.service"), EMPTY);
+}
+
+#[test]
 fn cgroups_of_an_earlier_run_are_reused_or_removed() {
     need!(no_cgroup2());
     let tree = Tree::new("life");

@@ -379,18 +379,17 @@ impl Machine {
             NodePhase::Sweeping { progress, signal, due: false, until }
                 if now >= until || (progress.forced && signal != Signal::KILL) =>
             {
+                // The children of a killed orphan have had no SIGTERM. The sweep sends it, so the cgroups come last.
+                if signal == Signal::KILL || progress.forced {
+                    self.kill_cgroups();
+                }
                 if signal == Signal::KILL {
                     self.close_logs(now);
                 } else {
                     self.killed = true;
                     self.log(Level::Warning, messages::KILLING_ORPHANS.to_owned());
-                    self.phase = NodePhase::Sweeping {
-                        progress,
-                        signal: Signal::KILL,
-                        due: true,
-                        until: now + FINAL_KILL_TIMEOUT,
-                    };
-                    self.kill_cgroups();
+                    let until = now + FINAL_KILL_TIMEOUT;
+                    self.phase = NodePhase::Sweeping { progress, signal: Signal::KILL, due: true, until };
                 }
                 true
             }
