@@ -54,9 +54,9 @@ fn the_kernel_reaps_unless_the_loop_is_chosen() {
 
 /// Tags: host, loop, command, guest
 #[test]
-fn the_kernel_reaps_for_a_command_unless_orphans_are_logged() {
+fn the_kernel_reaps_after_the_first_orphan_of_a_command_unless_orphans_are_logged() {
     need!(kit::no_namespaces());
-    let script = "trap 'exit 7' USR1; echo up >@/got; while :; do sleep 1000 & wait; done";
+    let script = "trap 'exit 7' USR1; trap '(true &); echo orphan >>@/got' USR2; echo up >@/got; while :; do sleep 1000 & wait; done";
     // With `-w` or `-vvv` PID 1 logs each orphan, so it has to reap them itself.
     for (option, logs_orphans) in [("--", false), ("-w", true), ("-vvv", true)] {
         let mut node = Plan::new("reaps-command").arguments(&[option, "sh", "-c", script]).start();
@@ -66,7 +66,16 @@ fn the_kernel_reaps_for_a_command_unless_orphans_are_logged() {
         let has_opened_itself =
             || node.open_files().iter().any(|file| file.contains(kit::init().to_str().expect("text")));
         wait_until("PID 1 has settled", SOON, || has_opened_itself() && node.fact("State").starts_with('S'));
-        assert_eq!(kernel_reaps(&node), !logs_orphans && supports_kernel_reaping() && !is_loop_mode(), "{option}");
+        assert!(!kernel_reaps(&node), "{option}");
+
+        node.signal(libc::SIGUSR2);
+        node.wait_for("got", "orphan");
+        if !logs_orphans && supports_kernel_reaping() && !is_loop_mode() {
+            wait_until("the kernel reaps", SOON, || kernel_reaps(&node));
+        } else {
+            node.wait_idle();
+            assert!(!kernel_reaps(&node), "{option}");
+        }
 
         node.signal(libc::SIGUSR1);
         assert_eq!(node.end(), 7, "{option}");

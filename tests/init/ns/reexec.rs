@@ -187,11 +187,13 @@ fn the_fourth_fault_in_a_row_makes_a_reaper_that_keeps_the_children() {
 #[test]
 fn a_wrapped_command_outlives_every_fault() {
     need!(no_fault_injection());
-    let script = "trap 'echo hup >> @/got' HUP; trap 'echo usr1 >> @/got' USR1; trap 'exit 7' INT; \
+    // After the orphan, the kernel reaps the command, so each new PID 1 has to inherit its pidfd.
+    let script = "trap 'echo hup >> @/got' HUP; trap 'echo usr1 >> @/got' USR1; trap 'exit 7' INT; (true &); \
                   echo ready >> @/got; while :; do sleep 0.02; done";
     let start = || {
         let node = Plan::new("wrapped").arguments(&["--drill", "sh", "-c", script]).start();
         node.wait_for("got", "ready");
+        wait_until("the orphan is reaped", SOON, || kit::children(node.pid).len() == 1);
         node
     };
 

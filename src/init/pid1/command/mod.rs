@@ -1,8 +1,8 @@
 //! Runs one command without a unit table, or only reaps (`-P`). That needs no state machine, status or snapshot file.
 //!
 //! Before the command starts, PID 1 does only what the command needs. The rest only pays off in a long run, and follows
-//! when PID 1 has settled (see `SETTLE_DELAY`): the kernel takes over the reaping, and the memory of the startup is
-//! freed.
+//! when PID 1 has settled (see `SETTLE_DELAY`): the memory of the startup is freed. The kernel takes over the reaping
+//! after the first orphan, because the pidfd that this needs makes the exit a tenth slower.
 
 mod child;
 mod compat;
@@ -91,6 +91,7 @@ struct Wrapper {
     possible_stop: Option<PossibleStop>,
     foreign: Vec<ForeignChild>,
     age: Age,
+    has_reaped_orphan: bool,
     /// Whether the kernel reaps the children that exit from now on.
     kernel_reaps: bool,
     /// Whether a child may have exited that neither SIGCHLD nor the command's pidfd will report.
@@ -135,6 +136,7 @@ pub fn run(mut options: Options, signal_state: SignalState, foreign: Vec<Foreign
         possible_stop: None,
         foreign,
         age: Age::Young,
+        has_reaped_orphan: false,
         kernel_reaps: false,
         has_more_exits: false,
         faults: FaultTimes::default(),
@@ -273,14 +275,18 @@ impl Wrapper {
         })
     }
 
-    /// Prepares for a long run: opens our own program for the recovery from a fault, and lets the kernel reap if it
-    /// can.
+    /// Prepares for a long run: opens our own program for the recovery from a fault.
     fn settle(&mut self) {
         self.age = Age::Settled;
         logger::reopen();
         self.read_exec_outcome();
         open_own_program();
+        // The first read of the clock faults in the pages of the vDSO, which would delay a stop signal.
+        time();
+    }
 
+    /// Leaves the reaping to the kernel, if it can do that.
+    fn let_kernel_reap(&mut self) {
         // The kernel does not report the exits of orphans, so PID 1 reaps by itself if it has to log those exits.
         if !self.wrap.reports_exits() && reaping::prefers_kernel() && pidfd::supports_kernel_reaping() {
             self.kernel_reaps = match &mut self.command {
@@ -452,8 +458,10 @@ impl Wrapper {
             Command::Running(child) if child.pid == pid => child.status(how),
             _ => {
                 self.compat().log_orphan(pid, how);
-                if self.age == Age::Young && self.shutdown.is_none() && self.launch.is_none() {
+                if !self.has_reaped_orphan && self.shutdown.is_none() && self.launch.is_none() {
+                    self.has_reaped_orphan = true;
                     self.settle();
+                    self.let_kernel_reap();
                 }
                 return;
             }
