@@ -40,6 +40,8 @@ x-environment: &environment
   CLUSTER_AUTH_KEY: ${CLUSTER_AUTH_KEY:?not set; make one with "head -c 32 /dev/urandom | base64"}
   NODE_K3S_ENABLED: "${NODE_K3S_ENABLED:-true}"
   NODE_K3S_IGNORE: "${NODE_K3S_IGNORE:-}"
+  # The network of these nodes is a bridge of this computer.
+  NODE_OPEN_API: "${NODE_OPEN_API:-true}"
   NODE_ALERT_URL: "${NODE_ALERT_URL:-}"
   NODE_ALERT_HEARTBEAT: "${NODE_ALERT_HEARTBEAT:-}"
   NODE_ALERT_AFTER: "${NODE_ALERT_AFTER:-}"
@@ -57,7 +59,7 @@ services:
     hostname: node1
     environment: { <<: *environment, NODE_NAME: node1, NODE_BOOTSTRAP: "true" }
     networks: { cluster_net: { ipv4_address: 10.90.0.10 } }
-    ports: ["7946:7946/tcp", "7946:7946/udp", "6443:6443/tcp", "51820:51820/udp"]
+    ports: ["7946:7946/tcp", "7946:7946/udp", "127.0.0.1:6443:6443/tcp", "51820:51820/udp"]
     volumes: ["node1-var:/var", "/lib/modules:/lib/modules:ro"]
   node2:
     <<: *node

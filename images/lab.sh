@@ -115,7 +115,7 @@ environment() {
         printf '%s\n' "PATH=$node_path" HOME=/root container=clusteros-lab "NODE_NAME=node$k" "NODE_ADVERTISE=$(address "$k")"
         printf 'CLUSTER_AUTH_KEY=%s\n' "$(<"$key")"
         if [ "$k" = 1 ]; then echo NODE_BOOTSTRAP=true; else printf 'NODE_JOIN=%s\n' "$(address 1)"; fi
-        if has_k3s; then echo NODE_K3S_ENABLED=true; fi
+        if has_k3s; then printf '%s\n' NODE_K3S_ENABLED=true NODE_OPEN_API=true; fi
         grep -s = "$state/node$k/knobs" || true
     } | while read -r line; do
         knob=-${line%%=*}

@@ -125,7 +125,8 @@ as_before() {
             because "cluster-os-node$k has another name or address" || return
     done
     docker inspect cluster-os-node1 |
-        jq -e '.[0].HostConfig.PortBindings | keys == ["51820/udp", "6443/tcp", "7946/tcp", "7946/udp"]' ||
+        jq -e '.[0].HostConfig.PortBindings | keys == ["51820/udp", "6443/tcp", "7946/tcp", "7946/udp"]
+            and .["6443/tcp"][0].HostIp == "127.0.0.1"' ||
         because "node1 has other ports" || return
     docker inspect cluster-os-node1 | jq -e '[.[0].Mounts[].Source | select(startswith("/sys"))] == []' ||
         because "something of the host's /sys is mounted"

@@ -26,6 +26,11 @@ pub(crate) fn ephemeral<'a>(roles: &Field<'a>) -> Field<'a> {
     setting(roles, "ephemeral", |field| Reader::default().boolean(field).is_some())
 }
 
+/// The setting that opens the API of Kubernetes on the outer interfaces.
+pub(crate) fn open_api<'a>(roles: &Field<'a>) -> Field<'a> {
+    setting(roles, "open_api", |field| Reader::default().boolean(field).is_some())
+}
+
 #[cfg(test)]
 mod tests {
     use crate::NodeYaml;

@@ -116,6 +116,10 @@ impl Document {
         let hides_sections = text.contains('\0') && text.lines().all(|line| section_of(line).is_none());
         if hides_sections || chunks.len() > MAX_RECOVERED_SECTIONS {
             document.unreadable = SECTIONS.to_vec();
+            // An unreadable `firewall` closes ports, which the owner of a file without that word has not asked for.
+            if !text.replace('\0', "").contains("firewall") {
+                document.unreadable.retain(|section| *section != "firewall");
+            }
             document.mistakes.push(syntax_mistake(text, "", error, 1, usize::MAX));
             return document;
         }

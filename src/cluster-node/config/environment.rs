@@ -6,7 +6,7 @@ use base::suggest::nearest;
 use mesh::Subnet;
 
 /// The variables, in the order in which they are applied, each with the key that it sets.
-pub const VARIABLES: [(&str, &str); 17] = [
+pub const VARIABLES: [(&str, &str); 18] = [
     ("NODE_NAME", "discovery.node_name"),
     ("NODE_BOOTSTRAP", "discovery.bootstrap"),
     ("NODE_EXPECT", "discovery.expect"),
@@ -15,6 +15,7 @@ pub const VARIABLES: [(&str, &str); 17] = [
     ("NODE_K3S_ENABLED", "roles.k3s"),
     ("NODE_ROLES", "roles.enabled"),
     ("NODE_EPHEMERAL", "roles.capabilities.ephemeral"),
+    ("NODE_OPEN_API", crate::firewall::OPEN_API),
     ("SERF_BIND_PORT", "discovery.bind_port"),
     ("WIREGUARD_PORT", "networking.listen_port"),
     ("CLUSTER_AUTH_KEY", "cluster.auth_key"),
@@ -126,6 +127,7 @@ fn set(config: &mut Config, variable: &str, key: &str, text: &str) -> Result<(),
         }
         "NODE_ROLES" => config.roles.enabled = value::parts(text),
         "NODE_EPHEMERAL" => config.roles.set_ephemeral(boolean(text)?),
+        "NODE_OPEN_API" => config.roles.set_open_api(boolean(text)?),
         "NODE_VIRTUAL_IP" => config.roles.set_virtual_ip(virtual_ip::parse(text)?),
         "NODE_ALERT_URL" | "NODE_ALERT_HEARTBEAT" | "NODE_ALERT_AFTER" => {
             alerts::set(config, key.trim_start_matches("alerts."), text)?;

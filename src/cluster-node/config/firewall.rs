@@ -1,7 +1,6 @@
 //! `firewall:` of node.yaml.
 //!
-//! An error in the section neither opens the mesh nor locks the operator out: the valid entries apply, and SSH stays
-//! open.
+//! A mistake neither opens a port nor locks the owner out: the valid entries apply, and SSH stays open.
 
 use serde_json::Value;
 
@@ -9,9 +8,14 @@ use crate::Invalid;
 use crate::document::Kind;
 use crate::reader::{Field, Reader};
 use crate::value::parts;
+use base::suggest::nearest;
 use mesh::firewall::Policy;
-use mesh::firewall::ports::{Ports, Protocol};
+use mesh::firewall::ports::Ports;
+use mesh::firewall::reserved::SSH_PORT;
 use mesh::firewall::rule::Interface;
+
+/// The key that opens the API. It is not in this section, where 0.4.1 would take it for a mistake after a rollback.
+pub const OPEN_API: &str = "roles.capabilities.open_api";
 
 /// Maximum length of an interface name: the kernel's IFNAMSIZ without the NUL byte.
 const MAX_INTERFACE_BYTES: usize = 15;
@@ -31,8 +35,7 @@ impl Default for Firewall {
 impl Firewall {
     /// Whether `allow` is set, and lacks the port of SSH.
     pub fn closes_ssh(&self) -> bool {
-        let allow = self.policy.as_ref().and_then(|policy| policy.allow.as_ref());
-        allow.is_some_and(|allow| !includes_ssh(allow))
+        self.policy.as_ref().is_some_and(|policy| policy.allow.is_some() && !policy.lists(SSH_PORT))
     }
 
     /// The firewall for a section with a syntax error. The section may be a list of ports, so only SSH is open.
@@ -40,7 +43,19 @@ impl Firewall {
         Firewall { policy: Some(Policy { allow: Some(vec![Ports::SSH]), ..Policy::default() }) }
     }
 
-    pub(super) fn read(reader: &mut Reader, section: &Field) -> Firewall {
+    pub(super) fn read(reader: &mut Reader, root: &Field) -> Firewall {
+        let mut firewall = Firewall::read_section(reader, &root.child("firewall"));
+        if reader.count() > 0
+            && let Some(policy @ Policy { allow: None, .. }) = &mut firewall.policy
+            && let Some(field) = misplaced_list(root)
+        {
+            policy.allow = Some(list(&mut Reader::default(), &field, str::parse::<Ports>).unwrap_or_default());
+            policy.open_ssh();
+        }
+        firewall
+    }
+
+    fn read_section(reader: &mut Reader, section: &Field) -> Firewall {
         // The keys are registered even if the section is empty, so that an `allow` which has lost its indentation
         // counts as misplaced.
         let known = ["allow", "trust"];
@@ -65,22 +80,52 @@ impl Firewall {
 
         let before = reader.count();
         let keys = reader.fields(section, &known);
-        let mut allow = list(reader, &keys.get("allow"), str::parse::<Ports>);
+        let allow = list(reader, &keys.get("allow"), str::parse::<Ports>);
         let trust = list(reader, &keys.get("trust"), interface).unwrap_or_default();
 
-        let has_mistake = reader.count() > before;
-        if has_mistake
-            && let Some(allow) = &mut allow
-            && !includes_ssh(allow)
-        {
-            allow.push(Ports::SSH);
+        let mut policy = Policy { allow, trust, ..Policy::default() };
+        if lacks_value(&keys.get("allow")) {
+            policy.allow = Some(vec![Ports::SSH]);
         }
-        Firewall { policy: Some(Policy { allow, trust }) }
+        if reader.count() > before {
+            policy.open_ssh();
+        }
+        Firewall { policy: Some(policy) }
     }
 }
 
-fn includes_ssh(allow: &[Ports]) -> bool {
-    allow.iter().any(|ports| ports.includes(22, Protocol::Tcp))
+/// Whether the key is written, but has no value. That is what remains of a list whose last entry is commented out, or of
+/// an unset variable in a template.
+pub(super) fn lacks_value(field: &Field) -> bool {
+    field.line.is_some() && (field.node.is_none() || field.scalar().is_some_and(|text| text.trim().is_empty()))
+}
+
+/// The list of ports that the owner has probably meant as `firewall.allow`, in a file that has mistakes: the key may be
+/// missing, misspelt, or wrongly indented, and so may the section.
+fn misplaced_list<'a>(root: &Field<'a>) -> Option<Field<'a>> {
+    let children = |field: &Field<'a>| Vec::from_iter(field.entries().iter().map(|entry| field.child(&entry.key)));
+    let section = root.child("firewall");
+    if section.entries().is_empty() && section.items().iter().filter_map(Field::scalar).any(has_ports) {
+        return Some(section);
+    }
+    if let Some(entry) = section.entries().iter().find(|entry| nearest(&entry.key, ["allow"]).is_some()) {
+        return Some(section.child(&entry.key));
+    }
+
+    // These maps take any key.
+    let is_free = |field: &Field| ["logging", "roles.capabilities", "k3s.server", "k3s.agent"].contains(&&*field.key);
+    let mut fields = vec![root.clone()];
+    while let Some(field) = fields.pop() {
+        if field.child("allow").line.is_some() {
+            return Some(field.child("allow"));
+        }
+        fields.extend(children(&field).into_iter().filter(|child| !is_free(child)));
+    }
+    None
+}
+
+fn has_ports(text: &str) -> bool {
+    split_entries(text).iter().any(|entry| entry.parse::<Ports>().is_ok())
 }
 
 /// The valid entries of a list, which may also be written as one value or as one text with commas; `None` if the key
@@ -90,9 +135,7 @@ fn list<T, E: std::fmt::Display>(
     field: &Field,
     parse: fn(&str) -> Result<T, E>,
 ) -> Option<Vec<T>> {
-    // An empty string is what an unset variable leaves in a template. It must not close SSH.
-    let is_blank = field.scalar().is_some_and(|text| text.trim().is_empty());
-    if field.node.is_none() || is_blank {
+    if field.node.is_none() || lacks_value(field) {
         return None;
     }
 
@@ -173,9 +216,7 @@ mod tests {
         for text in ["firewall: false", "firewall: off", "firewall: no", "firewall: 'false'", "firewall: False"] {
             assert_eq!(section(text), (Firewall { policy: None }, Vec::new()), "{text}");
         }
-        for text in
-            ["", "# none\n", "cluster: {}", "firewall:", "firewall: true", "firewall: {}", "firewall:\n  allow:\n"]
-        {
+        for text in ["", "# none\n", "cluster: {}", "firewall:", "firewall: true", "firewall: {}"] {
             assert_eq!(section(text), (Firewall { policy: Some(Policy::default()) }, Vec::new()), "{text}");
         }
     }
@@ -223,25 +264,35 @@ mod tests {
 
     #[test]
     fn neither_an_empty_text_nor_a_map_closes_ssh() {
-        assert_eq!(read("firewall: {allow: ''}"), (None, Vec::new()));
+        for text in ["firewall: {allow: ''}", "firewall:\n  allow:\n    #- 80\n"] {
+            assert_eq!(read(text), (Some("22/tcp".to_owned()), Vec::new()), "{text}");
+            assert_eq!(NodeYaml::parse(text.as_bytes()).warnings.len(), 1, "{text}");
+        }
         let mistake = "line 2: firewall.allow: not a plain list; write 'allow: [22, 53/udp]' or 'trust: [virbr0]'";
         assert_eq!(read("firewall:\n  allow: {tcp: [22]}\n"), (Some("22/tcp".to_owned()), vec![mistake.to_owned()]));
     }
 
     #[test]
-    fn an_unreadable_allow_list_leaves_the_firewall_on_without_a_list_of_ports() {
-        for (text, start) in [
-            (
-                "firewall:\n  alow: [2222]\n",
-                "line 2: firewall.alow: unknown key, expected allow or trust; write allow if that is meant",
-            ),
-            ("\nfirewall: [22]\n", "line 2: firewall: not keys with values; write "),
-            ("firewall: flase\n", "line 1: firewall: not keys with values; write "),
+    fn a_misspelt_or_misplaced_list_still_closes_the_other_ports() {
+        for text in [
+            "firewall:\n  alow: [2222]\n",
+            "firewall: [2222]\n",
+            "firewall: 2222\n",
+            "firewal:\n  allow: [2222]\n",
+            "firewall:\nallow: [2222]\n",
+            "networking:\n  firewall:\n    allow: [2222]\n",
+            "networking:\n#firewall:\n  allow: [2222]\n",
         ] {
-            let (allow, mistakes) = read(text);
-            assert_eq!(allow, None, "{text}");
-            assert_eq!(mistakes.len(), 1, "{text}: {mistakes:?}");
-            assert!(mistakes[0].starts_with(start), "{text}: {mistakes:?}");
+            assert_eq!(read(text).0.as_deref(), Some("2222 22/tcp"), "{text}");
+            assert!(NodeYaml::parse(text.as_bytes()).mistakes.iter().any(crate::Mistake::invalidates), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_mistake_closes_no_port_if_the_owner_has_written_no_list() {
+        let no_yaml = "a: [\n".repeat(50);
+        for text in ["firewall: flase", "firewall: {trust: '*'}", "mtu: 1\nlogging: {allow: 1}", "roles: [", &no_yaml] {
+            assert_eq!(read(text).0, None, "{text}");
         }
     }
 }

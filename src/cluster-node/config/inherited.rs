@@ -15,7 +15,7 @@ use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
 
 use crate::tree::{self, get, remove, set};
-use crate::{NodeYaml, forms, k3s_binary};
+use crate::{NodeYaml, Platform, forms, k3s_binary};
 use base::text;
 
 pub const KEY: &str = forms::MARKS;
@@ -23,6 +23,9 @@ pub const KEY: &str = forms::MARKS;
 pub const VERSION: &str = "version";
 /// The entry below [`KEY`] that names the version of cluster.yaml whose SSH keys the file has.
 const KEYS_ORIGIN: &str = "keys";
+/// The entry below [`KEY`] with the digest of an invitation's `firewall.allow`, which is meant only for a machine. On
+/// any other host it would close the ports of the host's own programs.
+const MACHINE_PORTS: &str = "machine_ports";
 
 const FIREWALL: &str = "firewall";
 const ALLOW: &str = "firewall.allow";
@@ -96,6 +99,43 @@ pub fn invited(content: &[u8], former: &[u8], version: Option<&str>) -> base::Re
         }
         set_marks(file, marks);
     })
+}
+
+/// The invitation `content` with the entry [`MACHINE_PORTS`], if it has a list of ports.
+///
+/// # Errors
+/// `content` has a syntax error.
+pub fn with_ports_for_machines(content: &[u8]) -> base::Result<Vec<u8>> {
+    let Some(mark) = ports_mark(&NodeYaml::parse(content)) else { return Ok(content.to_vec()) };
+    tree::edit(content, |file| set(file, &format!("{KEY}.{MACHINE_PORTS}"), mark))
+}
+
+/// Whether `firewall.allow` is still that of an invitation.
+pub(crate) fn has_invited_ports(file: &NodeYaml) -> bool {
+    let mark = || file.config.roles.capabilities.as_ref()?.get("inherited")?.get(MACHINE_PORTS).cloned();
+    mark().is_some_and(|mark| ports_mark(file) == Some(mark))
+}
+
+/// The node.yaml of a node that is no machine, without the list of its invitation, which has no effect there. `None` if
+/// it has no such list, or a syntax error.
+pub fn without_invited_ports(content: &[u8]) -> Option<Vec<u8>> {
+    let parsed = Some(NodeYaml::parse(content)).filter(has_invited_ports)?;
+    let opens_api = parsed.policy(Platform::Container, true)?.open_api;
+    let edited = tree::edit(content, |file| {
+        let mut marks = get(file, KEY).and_then(Value::as_object).cloned().unwrap_or_default();
+        marks.retain(|key, _| key != ALLOW && key != MACHINE_PORTS);
+        set_marks(file, marks);
+        remove(file, ALLOW);
+        if opens_api {
+            set(file, crate::firewall::OPEN_API, true.into());
+        }
+    });
+    edited.ok()
+}
+
+fn ports_mark(file: &NodeYaml) -> Option<Value> {
+    let allow = file.firewall.policy.as_ref()?.allow.as_ref()?;
+    Some(Source::Invitation.mark(&json!(allow)))
 }
 
 /// The entry [`VERSION`] of a node.yaml.

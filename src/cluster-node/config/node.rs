@@ -414,6 +414,9 @@ impl Roles {
         if let Some(ephemeral) = reader.boolean(&capabilities::ephemeral(section)) {
             roles.set_ephemeral(ephemeral);
         }
+        if let Some(is_open) = reader.boolean(&capabilities::open_api(section)) {
+            roles.set_open_api(is_open);
+        }
         roles
     }
 
@@ -425,6 +428,15 @@ impl Roles {
 
     pub(crate) fn set_ephemeral(&mut self, ephemeral: bool) {
         self.set_capability("ephemeral", ephemeral.into());
+    }
+
+    /// Whether the API of Kubernetes is open on the outer interfaces.
+    pub fn opens_api(&self) -> bool {
+        self.capabilities.as_ref().and_then(|all| all.get("open_api")) == Some(&Value::Bool(true))
+    }
+
+    pub(crate) fn set_open_api(&mut self, is_open: bool) {
+        self.set_capability("open_api", is_open.into());
     }
 
     /// The address that the nodes of a LAN share.

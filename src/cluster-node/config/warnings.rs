@@ -6,7 +6,7 @@
 use crate::login::Login;
 use crate::reader::{Field, Reader};
 use crate::{
-    Config, Invalid, Mistake, alerts, capabilities, k3s_version, placeholders, time_zone, upgrade, virtual_ip,
+    Config, Invalid, Mistake, alerts, capabilities, firewall, k3s_version, placeholders, time_zone, upgrade, virtual_ip,
 };
 use k3s_policy::transition::{FLANNEL_EXTERNAL_IP, FLANNEL_HARM, Setup};
 use k3s_policy::{catalog, config_values, role};
@@ -44,6 +44,7 @@ pub(super) fn find(root: &Field, config: &Config, login: &Login, known: Vec<Mist
     let mut reader = Reader::new([known, unknown].concat());
     for (setting, form) in [
         (capabilities::ephemeral(&at("roles")), "true or false"),
+        (capabilities::open_api(&at("roles")), "true or false"),
         (virtual_ip::stored(&at("roles")), "an address of a LAN, such as 192.168.1.50"),
         (time_zone::stored(&at("roles")), "the name of a time zone"),
         (k3s_version::stored(&at("roles")), "a minor version such as 1.36"),
@@ -59,6 +60,10 @@ pub(super) fn find(root: &Field, config: &Config, login: &Login, known: Vec<Mist
 
     for (key, reason) in IGNORED_KEYS.into_iter().filter(|(key, _)| at(key).node.is_some()) {
         reader.report(&at(key), Invalid::new(format!("ignored, because {reason}"), "remove it"));
+    }
+    if firewall::lacks_value(&at("firewall.allow")) {
+        let remedy = "write 'allow: []' to close that too, or remove the key to open all";
+        reader.report(&at("firewall.allow"), Invalid::new("it has no value, so only port 22 is open", remedy));
     }
     if login.has_key_in_comment() {
         let cause = "a further key is ignored, because it is damaged or has options";
@@ -133,6 +138,7 @@ fn unknown_capabilities(section: &Field) -> Vec<Mistake> {
         &[
             "k3s_binary",
             "ephemeral",
+            "open_api",
             "virtual_ip",
             "alerts",
             "upgrade",
@@ -146,8 +152,8 @@ fn unknown_capabilities(section: &Field) -> Vec<Mistake> {
     let mut unknown = reader.finish();
     for warning in &mut unknown {
         warning.invalid.cause =
-            "ignored, because only k3s_binary, k3s_version, ephemeral, alerts, upgrade, backup, time_zone and virtual_ip \
-             have an effect here"
+            "ignored, because only k3s_binary, k3s_version, ephemeral, open_api, alerts, upgrade, backup, time_zone and \
+             virtual_ip have an effect here"
                 .to_owned();
     }
     unknown

@@ -7,9 +7,10 @@ use k3s_policy::address_change::{ETCD_WAL_DIR, SQLITE_FILE};
 use k3s_policy::configuration::ExtraConfig;
 use k3s_policy::election::Ballot;
 use k3s_policy::ranges::Range;
-use k3s_policy::{Role, environment, rename, role};
+use k3s_policy::{Role, rename, role};
 use mesh::Subnet;
 use network::report::Document;
+pub(crate) use node::run::k3s_program as program;
 use node::state::config_file;
 use node::{Failure, Paths, files};
 
@@ -123,12 +124,4 @@ pub fn overlap(config: &Config, mesh: Subnet) -> Option<String> {
         let range = configured_range(key).filter(|range| range.overlaps(mesh))?;
         Some(format!("k3s.{}.{key}: {range} overlaps the mesh, {mesh}", role.word()))
     })
-}
-
-/// The path of k3s; `None` if it is not in PATH.
-pub(crate) fn program() -> Option<PathBuf> {
-    let path = environment::path(&std::env::var("PATH").unwrap_or_default());
-    let is_executable =
-        |file: &PathBuf| file.is_file() && nix::unistd::access(file, nix::unistd::AccessFlags::X_OK).is_ok();
-    path.split(':').map(|directory| PathBuf::from(directory).join("k3s")).find(is_executable)
 }

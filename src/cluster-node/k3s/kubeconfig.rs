@@ -9,11 +9,12 @@ use crate::kubernetes::{ADMIN_KUBECONFIG, read_kubeconfig};
 use crate::{lan_address, settings, virtual_ip};
 use k3s_policy::configuration::API_PORT;
 use k3s_policy::kubeconfig::Kubeconfig;
+use mesh::firewall::Kubernetes;
 use network::firewall;
 use node::{Failure, Node, Paths, print_text};
 
-/// Prints the kubeconfig for the virtual IP, or else for this server's LAN address. With `mesh` it is for the server's
-/// mesh address.
+/// Prints the kubeconfig for the virtual IP, or else for this server's LAN address. With `mesh`, or while Kubernetes is
+/// shut, it is for the server's mesh address.
 pub fn kubeconfig(paths: &Paths, mesh: bool) -> Result<(), Failure> {
     let failed = |cause: String| Failure::failed(format!("unable to print a kubeconfig: {cause}"));
     let (config, _) = crate::installation::server(paths, "print a kubeconfig")?;
@@ -21,6 +22,10 @@ pub fn kubeconfig(paths: &Paths, mesh: bool) -> Result<(), Failure> {
     if !paths.resolve(Path::new(ADMIN_KUBECONFIG)).exists() {
         return Err(failed(format!("k3s has not written {ADMIN_KUBECONFIG} yet; see 'initctl status k3s'")));
     }
+
+    let firewall = firewall::Status::present(paths).filter(|status| !mesh && status.closes_tcp(API_PORT));
+    let is_shut = firewall.as_ref().is_some_and(|status| status.kubernetes == Kubernetes::Shut);
+    let mesh = mesh || is_shut;
 
     let virtual_address = if mesh { None } else { config.roles.virtual_ip() };
     let outer_address = match virtual_address {
@@ -36,10 +41,19 @@ pub fn kubeconfig(paths: &Paths, mesh: bool) -> Result<(), Failure> {
     let local = read_kubeconfig(paths, ADMIN_KUBECONFIG).map_err(|cause| failed(cause.to_string()))?;
     let text = Kubeconfig { server: (address, API_PORT).into(), ..local }.text();
 
-    if !mesh && firewall::Status::present(paths).is_some_and(|status| status.closes_tcp(API_PORT)) {
+    if is_shut {
         warn!(
-            "the firewall closes port {API_PORT} at {address}; add {API_PORT} to firewall.allow in node.yaml, or use \
-             --mesh for a computer in the mesh"
+            "Kubernetes is shut after an expulsion, so this file has the mesh address {address}; use it on a computer in \
+             the mesh, or run kubectl on this node through SSH"
+        );
+    } else if let Some(status) = firewall {
+        let remedy = match status.allow {
+            Some(_) => format!("add {API_PORT} to firewall.allow in node.yaml"),
+            None => "set NODE_OPEN_API=true".to_owned(),
+        };
+        let nodes = if virtual_address.is_some() { " on every node" } else { "" };
+        warn!(
+            "the firewall closes port {API_PORT} at {address}; {remedy}{nodes}, or use --mesh for a computer in the mesh"
         );
     }
     if virtual_address.is_some() && !virtual_ip::report::read(paths).is_some_and(|status| status.has_holder()) {

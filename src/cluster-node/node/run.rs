@@ -1,6 +1,7 @@
 //! Runs a program with a timeout.
 
 use std::io::{self, Read};
+use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::thread::{sleep, spawn};
 use std::time::{Duration, Instant};
@@ -58,4 +59,12 @@ fn text(from: Option<&mut impl Read>) -> String {
         drop(from.read_to_end(&mut bytes));
     }
     String::from_utf8_lossy(&bytes).into_owned()
+}
+
+/// The path of k3s; `None` if it is not in PATH.
+pub fn k3s_program() -> Option<PathBuf> {
+    let path = k3s_policy::environment::path(&std::env::var("PATH").unwrap_or_default());
+    let is_executable =
+        |file: &PathBuf| file.is_file() && nix::unistd::access(file, nix::unistd::AccessFlags::X_OK).is_ok();
+    path.split(':').map(|directory| PathBuf::from(directory).join("k3s")).find(is_executable)
 }

@@ -1,6 +1,8 @@
 //! Tests the firewall with a node, a neighbour on its LAN, and pods and containers behind its bridges. `nft` stands in
 //! for kube-proxy and Docker.
 
+mod failed_starts;
+mod kubernetes;
 mod reloads;
 
 use std::fs;
@@ -130,6 +132,11 @@ fn tables(host: &Namespace) -> String {
     ["inet", "arp"].map(sorted).concat()
 }
 
+/// Makes the node one on which k3s has run.
+fn mark_k3s(node: &Node) {
+    fs::write(node.root.join("var/lib/cluster-os/k3s-address"), format!("{}\n", node.address)).expect("a file");
+}
+
 /// A node whose `wg0` is up, without `node-agent start`, and its neighbour.
 struct Site {
     node: Node,
@@ -158,6 +165,13 @@ impl Site {
 
     fn with(yaml: &str) -> Site {
         let mut site = Site::new();
+        site.up(yaml);
+        site
+    }
+
+    fn with_k3s(yaml: &str) -> Site {
+        let mut site = Site::new();
+        mark_k3s(&site.node);
         site.up(yaml);
         site
     }
@@ -249,6 +263,7 @@ fn a_neighbour_cannot_resolve_the_mesh_address_by_arp() {
 
     let mut site = Site::new();
     let _pod = bridged(site.host(), "cni0", "10.44.0");
+    mark_k3s(&site.node);
     site.up("");
     let resolves = |address: String| {
         sh(&site.neighbour, &format!("ip route replace {address} dev eth0; ip neighbour flush dev eth0"));
@@ -290,7 +305,7 @@ fn a_neighbour_cannot_forge_the_address_of_a_member_or_a_pod() {
 fn a_neighbour_cannot_reach_pods_services_or_vxlan() {
     need!(no_firewall());
 
-    let site = Site::with("");
+    let site = Site::with_k3s("");
     let host = site.host();
     let neighbour = &site.neighbour;
     let pod = bridged(host, "cni0", "10.44.0");
@@ -314,7 +329,7 @@ fn a_neighbour_cannot_reach_pods_services_or_vxlan() {
 fn a_neighbour_cannot_reach_configured_ranges() {
     need!(no_firewall());
 
-    let site = Site::with("  subnet: 172.20.0.0/14\nk3s:\n  server: {service-cidr: 10.96.0.0/12}\n");
+    let site = Site::with_k3s("  subnet: 172.20.0.0/14\nk3s:\n  server: {service-cidr: 10.96.0.0/12}\n");
     let info: Value = serde_json::from_slice(&site.node.run(&["info", "--json"]).stdout).expect("JSON");
     let host = site.host();
     let neighbour = &site.neighbour;
@@ -336,7 +351,7 @@ fn a_neighbour_cannot_reach_configured_ranges() {
 fn a_neighbour_cannot_reach_a_port_that_is_not_allowed() {
     need!(no_firewall());
 
-    let site = Site::with("firewall: {allow: [22, 53/udp, 80, 8000-8999, 30000-30099]}\n");
+    let site = Site::with_k3s("firewall: {allow: [22, 53/udp, 80, 8000-8999, 30000-30099]}\n");
     let host = site.host();
     let neighbour = &site.neighbour;
     let pod = bridged(host, "cni0", "10.44.0");
@@ -392,7 +407,8 @@ fn an_empty_list_passes_dhcp_icmp_discovery_and_replies() {
     assert!(connects(host, at(NEIGHBOUR, 443), neighbour, 443));
     assert!(connects(host, at("2001:db8::2", 443), neighbour, 443));
 
-    site.assert_blocks(&[("SSH", &|| site.accepts(NODE, 22))]);
+    assert!(site.accepts(NODE, 22), "the mesh does not work without the agent");
+    site.assert_blocks(&[("another port", &|| site.accepts(NODE, 23))]);
 }
 
 /// Tags: host, guest-slow
@@ -420,6 +436,7 @@ fn nodes_with_an_empty_list_form_a_mesh_in_which_every_port_is_open() {
     let to = &one.node.namespace;
     wait_until("VXLAN in the mesh", SOON, || arrives(from, at(one.node.address, 8472), to));
     assert!(!arrives(from, at(NODE, 9), to));
+    assert!(!connects(from, at(NODE, 22), to, 22));
     kit::assert_contains(one.cli(&["status"]).1, "\nfirewall   the mesh is closed; open ports: gossip, WireGuard\n");
 }
 
@@ -447,7 +464,7 @@ fn containers_and_trusted_interfaces_keep_working() {
 fn a_lan_within_the_ranges_of_kubernetes_does_not_lock_the_owner_out() {
     need!(no_firewall());
 
-    let site = Site::with("roles: {k3s: true}\nfirewall: {allow: [22]}\n");
+    let site = Site::with_k3s("roles: {k3s: true}\nfirewall: {allow: [22]}\n");
     let host = site.host();
     let pod = bridged(host, "cni0", "10.44.0");
     dnat(host, "ip daddr 10.43.7.10 udp dport 22", POD);
@@ -480,12 +497,12 @@ fn a_router_without_k3s_still_forwards_to_a_lan_within_the_ranges() {
 }
 
 #[test]
-fn the_tables_are_restored_after_every_change_and_removed_with_the_interface() {
+fn the_tables_are_restored_after_every_change_and_the_list_outlives_the_interface() {
     need!(no_firewall());
     let (mut running, neighbour) = start_node("firewall: {allow: [22, 30000-32767]}\n");
     let host = &running.node.namespace;
     let original = tables(host);
-    assert!(original.contains("udp dport 8472 drop"), "{original}");
+    assert!(original.contains("udp dport 546 accept"), "{original}");
     assert!(original.contains("table arp clusteros"), "{original}");
 
     let flood = "for n in $(seq 3000); do echo \"add rule ip other c tcp dport $n accept\"; done";
@@ -493,7 +510,7 @@ fn the_tables_are_restored_after_every_change_and_removed_with_the_interface() {
         "nft flush ruleset",
         "nft flush chain inet clusteros prerouting",
         "nft 'flush chain inet clusteros input; delete chain inet clusteros input'",
-        "nft delete rule inet clusteros input handle $(nft -a list ruleset | sed -n 's/.*8472 drop # handle //p')",
+        "nft delete rule inet clusteros input handle $(nft -a list ruleset | sed -n 's/.*dport 546 accept # handle //p')",
         "nft insert rule inet clusteros prerouting accept",
         "nft 'add chain inet clusteros input { policy drop; }'",
         "nft 'add table inet clusteros { flags dormant; }'",
@@ -517,7 +534,7 @@ fn the_tables_are_restored_after_every_change_and_removed_with_the_interface() {
     assert!(!arrives(&neighbour, at(running.node.address, 9), host));
 
     // A change of another table causes no load. The handle of a rule shows that, since it changes with every load.
-    let handle = || sh(host, "nft -a list table inet clusteros | grep 8472");
+    let handle = || sh(host, "nft -a list table inet clusteros | grep 'dport 546'");
     wait_until("no load for a change of another table", SOON, || {
         let before = handle();
         sh(host, "nft add rule ip other c accept");
@@ -526,12 +543,16 @@ fn the_tables_are_restored_after_every_change_and_removed_with_the_interface() {
 
     assert_eq!(running.cli(&["wg0", "--down"]).0, Some(0));
     wait_until("the agent sees no interface", SETTLE_TIMEOUT, || running.log().contains("there is no WireGuard link"));
-    assert!(tables(host).is_empty(), "{:?}", tables(host));
-    assert!(firewall_status(&running).is_null());
-    assert_eq!(sh(host, "nft list tables"), "table ip other\n");
+    assert_eq!(firewall_status(&running)["mesh"], "absent");
+    assert_eq!(sh(host, "nft list tables | sort"), "table inet clusteros\ntable ip other\n");
+    let only_ports = tables(host);
+    sh(host, "nft flush ruleset");
+    wait_until("the list is restored without a mesh", SOON, || tables(host) == only_ports);
+    assert!(connects(&neighbour, at(NODE, 30000), host, 30000));
+    assert!(!connects(&neighbour, at(NODE, 80), host, 80));
 
-    let _link = running.node.up();
     running.agent.end();
+    let _link = running.node.up();
     sh(&running.node.namespace, "nft flush chain inet clusteros prerouting");
     assert_eq!(firewall_status(&running)["mesh"], "open");
     running.restart_agent();
@@ -575,6 +596,8 @@ fn a_neighbour_cannot_slip_through_a_restart() {
     let arrived = receive(|| sink.recv(&mut [0; 8]));
     assert!(arrived.is_err(), "a datagram has arrived: {arrived:?}");
     assert_eq!(running.cli(&["wg0", "--down"]).0, Some(0));
+    assert_eq!(running.cli(&["wg0", "--remove-firewall"]).0, Some(0));
+    assert_eq!(sh(&running.node.namespace, "nft list tables"), "");
     wait_until("a datagram without the firewall", EVENTUALLY, || {
         send();
         receive(|| sink.recv(&mut [0; 8])).is_ok()
@@ -705,8 +728,7 @@ fn reserved_ports_pass_a_stateful_firewall() {
     need!(no_firewall());
 
     for firewall in ["false", "{allow: [7946]}"] {
-        let mut site = Site::new();
-        site.up(&format!("roles: {{k3s: true}}\nfirewall: {firewall}\n"));
+        let site = Site::with_k3s(&format!("roles: {{k3s: true}}\nfirewall: {firewall}\n"));
         let host = site.host();
         let neighbour = &site.neighbour;
         let pod = bridged(host, "cni0", "10.44.0");

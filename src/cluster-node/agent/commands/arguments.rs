@@ -52,6 +52,9 @@ pub(super) enum Command {
         /// Use WireGuard in user space even if the kernel has it.
         #[arg(long, conflicts_with = "down")]
         userspace: bool,
+        /// Only remove the firewall, which outlives the interface, from a host that is no longer a node.
+        #[arg(long, conflicts_with_all = ["down", "userspace"])]
+        remove_firewall: bool,
     },
     /// Configure lo and the addresses of a machine.
     ///

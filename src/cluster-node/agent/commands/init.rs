@@ -12,7 +12,7 @@ use zeroize::Zeroizing;
 use crate::own_record::{store_record, write_serf_json};
 use cluster::membership::Configured;
 use config::environment::{self, Change, misspelt};
-use config::{Config, Platform};
+use config::{Config, Platform, inherited};
 use mesh::Identity;
 use node::failure::unwritable;
 use node::files::{self, Location, restrict_secret_file};
@@ -42,6 +42,7 @@ pub fn init(host: &Host) -> Result<(), Failure> {
         if let Err(error) = node_restore::adopt(paths, store) {
             warn!("unable to write the restored settings to {}: {error}", path.display());
         }
+        drop_invited_ports(&path);
     }
 
     let (file, changes) = config_file::effective(paths, config_file::read(paths)?.unwrap_or_default())?;
@@ -80,6 +81,18 @@ pub fn init(host: &Host) -> Result<(), Failure> {
     }
     k3s::container::enable(host, &node.config);
     Ok(())
+}
+
+/// Removes an invitation's list of ports from node.yaml. The firewall ignores that list anyway, so it may stay in a file
+/// that cannot be written.
+fn drop_invited_ports(path: &Path) {
+    let content = files::read_bytes(path).ok().flatten();
+    let Some(content) = content.and_then(|old| inherited::without_invited_ports(&old)).map(Zeroizing::new) else {
+        return;
+    };
+    if files::replace_bytes(path, &content, true, Location::Configuration).is_ok() {
+        info!("{}: firewall.allow of the invitation is removed, because it is meant for machines", path.display());
+    }
 }
 
 /// Reads the identity from the file at `path`. Creates a new one if there is no file, unless the disk appears to have

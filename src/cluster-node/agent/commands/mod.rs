@@ -33,11 +33,25 @@ use crate::event_loop;
 use arguments::{Command, CommandLine, KeysAction, KeysArgs, UpgradeArgs};
 use cli::{Invocation, help};
 use keys::{Origin, Step, rotation};
-use network::netconf;
+use network::{firewall, netconf};
 use node::start_failure;
 use node::{Failure, Host, Paths, print_text};
 use status::{View, metrics};
 use upgrade::rollout;
+
+/// Runs a step of the node's start, so that the owner's ports are closed before it and after its failure. With
+/// `has_other_root` the files are not those of this host, whose ports are then left alone.
+fn behind_firewall(
+    paths: &Paths,
+    has_other_root: bool,
+    step: impl FnOnce() -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    if has_other_root {
+        return step();
+    }
+    firewall::load_first(paths);
+    step().inspect_err(|_| firewall::load_without_mesh(paths))
+}
 
 pub fn run(words: Vec<OsString>, build: &str) -> Result<(), Failure> {
     let usage_error =
@@ -52,12 +66,15 @@ pub fn run(words: Vec<OsString>, build: &str) -> Result<(), Failure> {
 
     match command {
         Command::Init => {
-            let result = init::init(host);
+            let result = behind_firewall(paths, root.is_some(), || init::init(host));
             start_failure::Step::Init.record(paths, result.as_ref().err());
             result
         }
-        Command::Wg0 { down, userspace } => wg0::command(paths, down, userspace),
-        Command::Network { dhcp } => netconf::network(paths, dhcp),
+        Command::Wg0 { remove_firewall: true, .. } => wg0::remove_firewall(paths),
+        Command::Wg0 { down, userspace, .. } => {
+            behind_firewall(paths, root.is_some(), || wg0::command(paths, down, userspace))
+        }
+        Command::Network { dhcp } => behind_firewall(paths, root.is_some(), || netconf::network(paths, dhcp)),
         Command::Config(args) => config::command(host, &args, root.is_some()),
         Command::Install { disk, erase } => install::install(paths, disk.as_slice(), erase),
         Command::Rollback => upgrade::rollback(host),

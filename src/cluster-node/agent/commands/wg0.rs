@@ -23,8 +23,9 @@ pub fn command(paths: &Paths, down: bool, userspace: bool) -> Result<(), Failure
     if down {
         network::wg::down(&settings)?;
         // The rules stay during a restart of the unit, because pods and listening sockets outlive it.
-        if std::env::var(REASON_VARIABLE).as_deref() != Ok(Reason::Restart.word()) {
-            firewall::remove(paths);
+        let has_reason = |reason: Reason| std::env::var(REASON_VARIABLE).as_deref() == Ok(reason.word());
+        if !has_reason(Reason::Restart) {
+            firewall::stop_mesh(paths, &file, has_reason(Reason::Shutdown));
             if let Err(error) = network::wg::forwarding::restore_host_ipv6(&paths.ipv6_forwarding_mark()) {
                 log::warn!(
                     "unable to turn off IPv6 forwarding: {}; set the sysctl net.ipv6.conf.all.forwarding to 0",
@@ -56,6 +57,11 @@ pub fn command(paths: &Paths, down: bool, userspace: bool) -> Result<(), Failure
     }
     k3s::free_port(paths, Protocol::Udp, (Ipv6Addr::UNSPECIFIED, node.config.networking.listen_port).into());
     network::wg::up(&settings, userspace).inspect_err(record)
+}
+
+/// `node-agent wg0 --remove-firewall`.
+pub fn remove_firewall(paths: &Paths) -> Result<(), Failure> {
+    firewall::remove(paths).map_err(|cause| Failure::failed(format!("unable to remove the firewall: {cause}")))
 }
 
 /// Fails if a network of this host or of k3s overlaps the mesh subnet. A node with an established mesh address

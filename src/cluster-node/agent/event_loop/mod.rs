@@ -89,7 +89,7 @@ fn serve(paths: &Paths, mut node: Node) -> Result<(), Failure> {
     let runtime = runtime()?;
     runtime.spawn(k3s::watch(paths.clone(), health::checks::run));
     let _virtual_ip = k3s::virtual_ip::Task::spawn(paths, &node)?;
-    runtime.spawn(k3s::unblock_ports(paths.clone(), network::firewall::host(&node)));
+    runtime.spawn(k3s::unblock_ports(paths.clone(), network::firewall::host(paths, &node)));
     runtime.spawn(upgrade::task::run(paths.clone()));
     runtime.spawn(crate::backup::task::run(paths.clone()));
     runtime.spawn(k3s::keep_contact(paths.clone()));

@@ -43,7 +43,7 @@ pub const CONFIG_PATH: &str = "/etc/rancher/k3s/config.yaml";
 pub const HEADER: &str = "# The configuration of k3s, written by 'node-agent k3s' at every start.";
 
 /// The port of k3s's API, for servers and agents.
-pub const API_PORT: u16 = 6443;
+pub const API_PORT: u16 = mesh::firewall::API_PORT;
 
 const EXTERNAL_IP_KEY: &str = "node-external-ip";
 

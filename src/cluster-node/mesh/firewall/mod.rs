@@ -1,5 +1,5 @@
-//! The firewall of a node: computes the rules that close the mesh, and optionally all other ports, to the outer
-//! interfaces.
+//! The firewall of a node: computes the rules that close the mesh, Kubernetes, and optionally all other ports, to the
+//! outer interfaces.
 //!
 //! An interface is *inner* if only this host, its pods, its containers or members of the mesh can send on it. Every
 //! other interface is *outer*, so one that appears later is closed without a new rule.
@@ -12,11 +12,17 @@ pub mod unblocking;
 
 use std::net::Ipv4Addr;
 
+use serde::{Deserialize, Serialize};
+
 use crate::overlap::HostNetwork;
 use crate::{Subnet, ula};
 use ports::{Ports, Protocol};
 use rule::{Chain, ChainName, Interface, Match, Network, Rule, Verdict};
 
+/// The TCP port of Kubernetes's API.
+pub const API_PORT: u16 = 6443;
+/// The TCP ports of the API and of kubelet. k3s binds them on every address.
+pub const KUBERNETES_PORTS: [u16; 2] = [API_PORT, 10250];
 /// The UDP port of flannel's VXLAN. The kernel binds it on every address, and does not authenticate the packets.
 const VXLAN_PORT: u16 = 8472;
 /// The UDP ports of the clients of DHCP and DHCPv6. Conntrack does not match an answer with a request that was
@@ -33,10 +39,53 @@ const CONTAINER_INTERFACES: [&str; 3] = ["docker*", "podman*", "cni-podman*"];
 /// The settings of `firewall:` in node.yaml, unless it is `false`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Policy {
-    /// The only ports that are open on the outer interfaces; `None` if no port is closed.
+    /// The only ports that are open on the outer interfaces; `None` if only those of Kubernetes are closed.
     pub allow: Option<Vec<Ports>>,
     /// Additional inner interfaces.
     pub trust: Vec<Interface>,
+    /// Whether the owner has opened the API, whatever `allow` lists.
+    pub open_api: bool,
+}
+
+impl Policy {
+    /// The only open ports of this host, besides those of the mesh; `None` without `allow`.
+    pub fn listed(&self, host: &Host) -> Option<Vec<Ports>> {
+        let mut listed = self.allow.clone()?;
+        if host.k3s && self.open_api && !self.lists(API_PORT) {
+            listed.push(Ports::one(API_PORT, Some(Protocol::Tcp)));
+        }
+        Some(listed)
+    }
+
+    /// Whether `allow` has this TCP port.
+    pub fn lists(&self, port: u16) -> bool {
+        self.allow.iter().flatten().any(|ports| ports.includes(port, Protocol::Tcp))
+    }
+
+    /// Adds the port of SSH to `allow`, if there is such a list.
+    pub fn open_ssh(&mut self) {
+        if !self.lists(reserved::SSH_PORT)
+            && let Some(allow) = &mut self.allow
+        {
+            allow.push(Ports::SSH);
+        }
+    }
+
+    /// The ports of Kubernetes that the owner has not opened. On a host without our k3s they are another program's.
+    pub fn closed_kubernetes_ports(&self, host: &Host) -> Vec<u16> {
+        let is_opened = |port| self.lists(port) || (port == API_PORT && self.open_api);
+        KUBERNETES_PORTS.into_iter().filter(|port| host.k3s && !is_opened(*port)).collect()
+    }
+}
+
+/// Whether the owner's settings decide on the ports of Kubernetes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Kubernetes {
+    #[default]
+    AsConfigured,
+    /// An expelled node has credentials, so no setting opens them.
+    Shut,
 }
 
 /// The facts about a node from which its rules follow.
@@ -44,70 +93,125 @@ pub struct Policy {
 pub struct Host {
     /// The name of the WireGuard interface.
     pub interface: String,
-    /// The node's address in the mesh.
-    pub address: Ipv4Addr,
+    /// The node's address in the mesh; `None` while the node has no WireGuard interface. The name of that interface and
+    /// the subnet may then be those of another network.
+    pub address: Option<Ipv4Addr>,
     pub mesh: Subnet,
     /// The networks of pods and services.
     pub ranges: Vec<Subnet>,
-    /// Whether k3s is enabled on this node.
+    /// Whether this node runs k3s. A k3s that the host runs by itself does not count.
     pub k3s: bool,
+    pub kubernetes: Kubernetes,
     pub wireguard_port: u16,
     pub gossip_port: u16,
     /// The addresses and routes of the other interfaces.
     pub host_networks: Vec<HostNetwork>,
 }
 
-/// The chains of the family `inet`. A chain comes before those that refer to it.
-///
-/// Without a list of allowed ports no rule uses conntrack, so the default does not make a host track its connections.
-pub fn chains(policy: &Policy, host: &Host) -> Vec<Chain> {
-    let inner = inner_interfaces(policy, host);
-    // Every chain that has a hook first accepts the packets from inner interfaces.
-    let hooked_chain = |name, rules| Chain { name, rules: [accept_from(&inner), rules].concat() };
-    let prerouting = hooked_chain(ChainName::Prerouting, address_rules(host, &inner));
+impl Host {
+    /// Whether the rules of [`shut_chains`] apply.
+    pub fn is_shut(&self) -> bool {
+        self.k3s && self.kubernetes == Kubernetes::Shut
+    }
 
-    let cluster_ports = [Ports::one(host.wireguard_port, Some(Protocol::Udp)), Ports::one(host.gossip_port, None)];
-    let vxlan = rule([Match::Protocol(Protocol::Udp), Match::Port(VXLAN_PORT..=VXLAN_PORT)], Verdict::Drop);
-    let mut input = [accept_ports(&cluster_ports, Match::Port), vec![vxlan]].concat();
-    let Some(allow) = &policy.allow else { return vec![prerouting, hooked_chain(ChainName::Input, input)] };
+    /// Whether the host has a network of the cluster. Pods outlive the WireGuard interface.
+    fn has_inner_networks(&self) -> bool {
+        self.address.is_some() || self.k3s
+    }
+}
+
+/// The chains of the family `inet`. A chain comes before those that refer to it.
+pub fn chains(policy: &Policy, host: &Host) -> Vec<Chain> {
+    let Some(listed) = policy.listed(host) else { return untracked_chains(policy, host) };
 
     // A NodePort, a hostPort or a port of Docker is allowed by the number that the client used, not by its target.
     let conntrack_rules =
         vec![rule([Match::Established], Verdict::Accept), rule([Match::Dnat], Verdict::Goto(ChainName::Published))];
     let drop_all_ports = Protocol::ALL.map(|protocol| rule([Match::Protocol(protocol)], Verdict::Drop)).to_vec();
     let dhcp = DHCP_PORTS.map(|port| Ports::one(port, Some(Protocol::Udp)));
+    let mut input = fixed_port_rules(host);
     input.extend_from_slice(&conntrack_rules);
     input.extend(accept_ports(&dhcp, Match::Port));
-    input.extend(accept_ports(allow, Match::Port));
+    input.extend(accept_ports(&listed, Match::Port));
     input.extend_from_slice(&drop_all_ports);
 
-    let published = Chain {
-        name: ChainName::Published,
-        rules: [accept_ports(allow, Match::OriginalPort), drop_all_ports].concat(),
-    };
+    let inner = inner_interfaces(policy, host);
+    let published = [accept_ports(&listed, Match::OriginalPort), drop_all_ports].concat();
+    let mut chains = vec![Chain { name: ChainName::Published, rules: published }];
+    chains.extend(prerouting_chain(host, &inner));
+    chains.push(outer_chain(ChainName::Input, &inner, input));
+    chains.push(outer_chain(ChainName::Forward, &inner, conntrack_rules));
+    chains
+}
+
+/// The chains that close only the networks and the ports of the cluster. They use no conntrack, so the default does
+/// not make a host track its connections.
+pub fn untracked_chains(policy: &Policy, host: &Host) -> Vec<Chain> {
+    let inner = inner_interfaces(policy, host);
+    let Some(prerouting) = prerouting_chain(host, &inner) else { return Vec::new() };
+    let mut input = fixed_port_rules(host);
+    input.extend(policy.closed_kubernetes_ports(host).into_iter().map(|port| drop_port(Protocol::Tcp, port)));
+    vec![prerouting, outer_chain(ChainName::Input, &inner, input)]
+}
+
+/// The chains of the family `inet` that shut Kubernetes, whatever the [`Policy`] is; none unless [`Host::is_shut`]. They
+/// ignore conntrack and drop in both directions, which also ends the open connections.
+pub fn shut_chains(host: &Host) -> Vec<Chain> {
+    if !host.is_shut() {
+        return Vec::new();
+    }
+
+    let inner = inner_interfaces(&Policy::default(), host);
+    let input = KUBERNETES_PORTS.map(|port| drop_port(Protocol::Tcp, port));
+    let mut output: Vec<_> = inner.iter().map(|it| rule([Match::To(it.clone())], Verdict::Accept)).collect();
+    let mut forward = Vec::new();
+    for port in KUBERNETES_PORTS {
+        let tcp = Match::Protocol(Protocol::Tcp);
+        output.push(rule([tcp.clone(), Match::SourcePort(port)], Verdict::Drop));
+        // A Service may lead to the API of another node.
+        let into_mesh = Match::To(Interface::Named(host.interface.clone()));
+        forward.push(rule([into_mesh, tcp, Match::Port(port..=port)], Verdict::Drop));
+    }
     vec![
-        published,
-        prerouting,
-        hooked_chain(ChainName::Input, input),
-        hooked_chain(ChainName::Forward, conntrack_rules),
+        outer_chain(ChainName::BeforeInput, &inner, input.into()),
+        outer_chain(ChainName::BeforeForward, &inner, forward),
+        Chain { name: ChainName::Output, rules: output },
     ]
 }
 
 /// The chain of the family `arp`, which drops requests from outer interfaces for the host's addresses in the mesh and
 /// among the pods. Without it, Linux answers a request for any address of the host on every interface, and `arp_ignore`
 /// cannot be set where `/proc/sys` is read-only.
-pub fn arp_chain(policy: &Policy, host: &Host) -> Chain {
-    let inner = inner_interfaces(policy, host);
+pub fn arp_chain(policy: &Policy, host: &Host) -> Option<Chain> {
     let hidden = hidden_addresses(host).into_iter().map(|address| rule([Match::ArpRequest(address)], Verdict::Drop));
-    Chain { name: ChainName::Arp, rules: accept_from(&inner).into_iter().chain(hidden).collect() }
+    host.has_inner_networks().then(|| outer_chain(ChainName::Arp, &inner_interfaces(policy, host), hidden.collect()))
 }
 
-/// The rules on the addresses of a packet from an outer interface. The rules apply before DNAT. So a packet to a
-/// NodePort on the address of that interface passes, and a packet to the address of a service is dropped.
-fn address_rules(host: &Host, inner: &[Interface]) -> Vec<Rule> {
+/// A chain whose `rules` see only the packets from outer interfaces.
+fn outer_chain(name: ChainName, inner: &[Interface], rules: Vec<Rule>) -> Chain {
+    Chain { name, rules: [accept_from(inner), rules].concat() }
+}
+
+/// The rules for the ports that no setting opens or closes.
+fn fixed_port_rules(host: &Host) -> Vec<Rule> {
+    let cluster_ports = [Ports::one(host.wireguard_port, Some(Protocol::Udp)), Ports::one(host.gossip_port, None)];
+    let mut rules = accept_ports(&cluster_ports, Match::Port);
+    if host.k3s {
+        rules.push(drop_port(Protocol::Udp, VXLAN_PORT));
+    }
+    rules
+}
+
+/// The chain on the addresses of a packet from an outer interface. It applies before DNAT. So a packet to a NodePort on
+/// the address of that interface passes, and a packet to the address of a service is dropped.
+fn prerouting_chain(host: &Host, inner: &[Interface]) -> Option<Chain> {
+    if !host.has_inner_networks() {
+        return None;
+    }
+
     let ula = Network { address: ula::network(host.mesh).into(), length: ula::PREFIX_LENGTH };
-    let mut closed_networks = vec![Network::from(host.mesh)];
-    closed_networks.extend(host.ranges.iter().copied().map(Network::from));
+    let mesh = host.address.map(|_| host.mesh);
+    let closed_networks: Vec<_> = mesh.iter().chain(&host.ranges).copied().map(Network::from).collect();
 
     let mut rules = vec![rule([Match::Source(ula)], Verdict::Drop), rule([Match::Destination(ula)], Verdict::Drop)];
     // A LAN may overlap these networks. Packets of its hosts pass the reverse-path check; those with the spoofed
@@ -118,11 +222,13 @@ fn address_rules(host: &Host, inner: &[Interface]) -> Vec<Rule> {
     let hidden = hidden_addresses(host).into_iter();
     rules.extend(hidden.map(|address| rule([Match::Destination(address.into())], Verdict::Drop)));
     rules.extend([Match::ToInterfaceAddress, Match::ToInterfaceBroadcast].map(|own| rule([own], Verdict::Accept)));
-    // An agent of k3s may not know the network of the pods, but it has routes to them.
-    rules.extend(POD_INTERFACES.map(|name| rule([Match::RoutedTo(Interface::pattern(name))], Verdict::Drop)));
+    if host.k3s {
+        // An agent of k3s may not know the network of the pods, but it has routes to them.
+        rules.extend(POD_INTERFACES.map(|name| rule([Match::RoutedTo(Interface::pattern(name))], Verdict::Drop)));
+    }
     rules.extend(routed_lans(host, inner).into_iter().map(|lan| rule([Match::Destination(lan)], Verdict::Accept)));
     rules.extend(closed_networks.iter().map(|network| rule([Match::Destination(*network)], Verdict::Drop)));
-    rules
+    Some(outer_chain(ChainName::Prerouting, inner, rules))
 }
 
 /// The outer networks within the ranges of pods and services, on a host without k3s. Such a host may be their router or
@@ -161,13 +267,13 @@ fn hidden_addresses(host: &Host) -> Vec<Ipv4Addr> {
     let mut of_others = Vec::new();
     for host_network in &host.host_networks {
         match host_network {
-            HostNetwork::Address(address, _, name) if is_pod_interface(name) => of_pods.push(*address),
+            HostNetwork::Address(address, _, name) if host.k3s && is_pod_interface(name) => of_pods.push(*address),
             HostNetwork::Address(address, ..) => of_others.push(*address),
             HostNetwork::Route(..) => {}
         }
     }
 
-    let mut hidden = vec![host.address];
+    let mut hidden = Vec::from_iter(host.address);
     hidden.extend(of_pods.into_iter().filter(|address| !of_others.contains(address)));
     hidden
 }
@@ -184,7 +290,7 @@ fn inner_interfaces(policy: &Policy, host: &Host) -> Vec<Interface> {
         HostNetwork::Address(_, _, name) if is_docker_bridge(name) => Some(Interface::Named(name.clone())),
         HostNetwork::Address(..) | HostNetwork::Route(..) => None,
     });
-    let mut inner = vec![Interface::Named(host.interface.clone())];
+    let mut inner = Vec::from_iter(host.address.map(|_| Interface::Named(host.interface.clone())));
     inner.extend(fixed.into_iter().map(Interface::pattern));
     inner.extend(bridges);
     inner.extend_from_slice(&policy.trust);
@@ -218,6 +324,10 @@ fn accept_ports(all: &[Ports], port: fn(std::ops::RangeInclusive<u16>) -> Match)
     rules
 }
 
+fn drop_port(protocol: Protocol, port: u16) -> Rule {
+    rule([Match::Protocol(protocol), Match::Port(port..=port)], Verdict::Drop)
+}
+
 fn rule<const N: usize>(matches: [Match; N], verdict: Verdict) -> Rule {
     Rule { matches: matches.into(), verdict }
 }
@@ -228,7 +338,7 @@ mod tests {
 
     use super::ports::Protocol;
     use super::rule::{ChainName, Interface, Match, Verdict};
-    use super::{Host, Policy, chains, hidden_addresses, inner_interfaces, routed_lans};
+    use super::{Host, Kubernetes, Policy, chains, hidden_addresses, inner_interfaces, routed_lans};
     use crate::Subnet;
     use crate::overlap::HostNetwork;
 
@@ -240,10 +350,11 @@ mod tests {
         };
         Host {
             interface: "mesh0".to_owned(),
-            address: Ipv4Addr::new(10, 42, 0, 7),
+            address: Some(Ipv4Addr::new(10, 42, 0, 7)),
             mesh: Subnet::DEFAULT,
             ranges: vec!["10.44.0.0/16".parse().unwrap(), "10.43.0.0/16".parse().unwrap()],
             k3s: false,
+            kubernetes: Kubernetes::AsConfigured,
             wireguard_port: 51000,
             gossip_port: 7000,
             host_networks: addresses.iter().map(host_network).collect(),
@@ -272,7 +383,7 @@ mod tests {
     #[test]
     fn an_interface_is_outer_unless_it_is_known() {
         let host = host(&["br-0123456789ab 172.18.0.1/16", "br-lan 192.168.1.2/24", "br-office-second 10.0.0.1/8"]);
-        let policy = Policy { trust: vec![Interface::pattern("virbr*")], allow: None };
+        let policy = Policy { trust: vec![Interface::pattern("virbr*")], ..Policy::default() };
         let is_inner = |host: &Host, name| inner_interfaces(&policy, host).iter().any(|one| one.matches(name));
         for name in ["lo", "mesh0", "cni0", "flannel.1", "docker0", "br-0123456789ab", "virbr1"] {
             assert!(is_inner(&host, name), "{name}");
@@ -297,7 +408,8 @@ mod tests {
     #[test]
     fn an_address_of_the_lan_is_never_hidden_for_the_pods() {
         let host = host(&["eth0 10.44.0.1/16", "cni0 10.44.0.1/24", "flannel.1 10.44.0.0/32", "docker0 172.17.0.1/16"]);
-        assert_eq!(hidden_addresses(&host), [host.address, Ipv4Addr::new(10, 44, 0, 0)]);
+        let hidden = hidden_addresses(&Host { k3s: true, ..host });
+        assert_eq!(hidden, [Ipv4Addr::new(10, 42, 0, 7), Ipv4Addr::new(10, 44, 0, 0)]);
     }
 
     #[test]
@@ -308,15 +420,16 @@ mod tests {
             all.any(|one| matches!(one, Match::Established | Match::Dnat | Match::OriginalPort(_)))
         };
         assert!(!tracks(&Policy::default()));
-        assert!(tracks(&Policy { allow: Some(Vec::new()), trust: Vec::new() }));
+        assert!(tracks(&Policy { allow: Some(Vec::new()), ..Policy::default() }));
     }
 
     #[test]
     fn no_list_opens_vxlan_or_closes_the_ports_of_the_cluster() {
         // The verdict on a UDP packet to `port`, if the list has only the entry `allow`.
         let verdict = |allow: &str, port: u16| {
-            let policy = Policy { allow: Some(vec![allow.parse().unwrap()]), trust: Vec::new() };
-            let input = chains(&policy, &host(&[])).into_iter().find(|chain| chain.name == ChainName::Input).unwrap();
+            let policy = Policy { allow: Some(vec![allow.parse().unwrap()]), ..Policy::default() };
+            let host = Host { k3s: true, ..host(&[]) };
+            let input = chains(&policy, &host).into_iter().find(|chain| chain.name == ChainName::Input).unwrap();
             let holds = |one: &Match| {
                 *one == Match::Protocol(Protocol::Udp) || matches!(one, Match::Port(range) if range.contains(&port))
             };

@@ -12,9 +12,10 @@ pub(super) const TABLE: &str = "clusteros-ports";
 /// The table with the rules of [`unblocking`].
 const UNBLOCKING_TABLE: &str = "clusteros-unblock";
 
-/// Loads the table on a node with k3s. Returns whether the kernel lacked a resource, so that a retry may succeed.
+/// Loads the table on a node with k3s and a mesh. Returns whether the kernel lacked a resource, so that a retry may
+/// succeed.
 pub(super) fn load(paths: &Paths, nftables: &Nftables, host: &Host) -> bool {
-    if !host.k3s {
+    if !host.k3s || host.address.is_none() {
         return false;
     }
 

@@ -5,6 +5,7 @@ use netlink_packet_netfilter::NetfilterProtoFamily as Family;
 use serde::{Deserialize, Serialize};
 
 use super::nftables::Nftables;
+use mesh::firewall::Kubernetes;
 use mesh::firewall::ports::{Ports, Protocol, open_ports};
 use node::Paths;
 use node::files;
@@ -17,10 +18,15 @@ const FILE: JsonFile<Status> = JsonFile::<Status>::volatile(Paths::firewall_json
 pub struct Status {
     /// Whether the mesh is closed to the external interfaces.
     pub mesh: Mesh,
-    /// The list `firewall.allow`; `None` if node.yaml has none.
+    /// The list `firewall.allow`, with the ports that are open in addition; `None` if node.yaml has none.
     pub allow: Option<Vec<Ports>>,
     /// Whether the ports that `allow` does not list are closed.
     pub ports_closed: bool,
+    #[serde(default)]
+    pub kubernetes: Kubernetes,
+    /// The ports of Kubernetes that are closed.
+    #[serde(default)]
+    pub closed: Vec<u16>,
     /// Why the kernel does not have all rules, with advice.
     pub cause: Option<String>,
     /// The mistakes in `firewall:`.
@@ -37,12 +43,14 @@ pub enum Mesh {
     Closed,
     /// The kernel does not have the rules.
     Open,
+    /// The node has no WireGuard interface.
+    Absent,
     /// node.yaml switches the firewall off.
     Off,
 }
 
 impl Status {
-    /// The status that was written last; `None` if the tables were not loaded, or were removed with the interface.
+    /// The status that was written last; `None` if the tables were not loaded, or were removed.
     pub fn recorded(paths: &Paths) -> Option<Status> {
         FILE.intact(paths)
     }
@@ -51,11 +59,17 @@ impl Status {
     pub fn present(paths: &Paths) -> Option<Status> {
         let status = Status::recorded(paths)?;
         let count = || Nftables::open()?.rule_count(Family::Inet);
-        if status.mesh == Mesh::Closed && count().is_ok_and(|count| count < status.rules) {
+        if status.rules > 0 && count().is_ok_and(|count| count < status.rules) {
             let cause = "another program has deleted rules; run 'initctl restart node-agent'".to_owned();
-            return Some(Status { mesh: Mesh::Open, ports_closed: false, cause: Some(cause), ..status });
+            return Some(status.without_rules(cause));
         }
         Some(status)
+    }
+
+    /// This status, if the kernel lacks the rules for this cause.
+    pub(super) fn without_rules(self, cause: String) -> Status {
+        let mesh = if self.mesh == Mesh::Absent { Mesh::Absent } else { Mesh::Open };
+        Status { mesh, ports_closed: false, closed: Vec::new(), cause: Some(cause), ..self }
     }
 
     /// Writes the status and logs it, if it has changed.
@@ -80,14 +94,28 @@ impl Status {
 
     /// The line for `node-agent status`.
     pub fn text(&self) -> String {
-        let state = match (self.mesh, &self.allow) {
-            (Mesh::Off, _) => "off in node.yaml: the mesh is open to the neighbours of this host".to_owned(),
-            (Mesh::Open, None) => "the mesh is OPEN to the neighbours of this host".to_owned(),
-            (Mesh::Open, Some(_)) => "the mesh is OPEN to the neighbours of this host, and so is every port".to_owned(),
-            (Mesh::Closed, None) => "the mesh is closed; other ports are not filtered".to_owned(),
-            (Mesh::Closed, Some(allow)) if self.ports_closed => format!("the mesh is closed; {}", open_ports(allow)),
-            (Mesh::Closed, Some(_)) => "the mesh is closed, but every port is OPEN".to_owned(),
+        let mesh = match self.mesh {
+            Mesh::Off => "off in node.yaml: the mesh is open to the neighbours of this host",
+            Mesh::Open => "the mesh is OPEN to the neighbours of this host",
+            Mesh::Absent => "there is no mesh",
+            Mesh::Closed => "the mesh is closed",
         };
+        let is_shut = self.kubernetes == Kubernetes::Shut && !self.closed.is_empty();
+        let closed = self.closed.iter().map(u16::to_string).collect::<Vec<_>>().join(", ");
+        let ports = match (self.mesh, &self.allow) {
+            (Mesh::Off | Mesh::Open, None) => String::new(),
+            (_, Some(allow)) if self.ports_closed => format!("; {}", open_ports(allow)),
+            (Mesh::Closed, Some(_)) => ", but every port is OPEN".to_owned(),
+            (Mesh::Absent, Some(_)) => ", and every port is OPEN".to_owned(),
+            (Mesh::Off | Mesh::Open, Some(_)) => ", and so is every port".to_owned(),
+            (_, None) if is_shut || closed.is_empty() => "; other ports are not filtered".to_owned(),
+            (_, None) => format!("; closed ports: {closed}; other ports are not filtered"),
+        };
+
+        let mut state = format!("{mesh}{ports}");
+        if is_shut {
+            state += &format!("; Kubernetes is shut after an expulsion, which closes {closed}");
+        }
         match &self.cause {
             Some(cause) => format!("{state}: {cause}"),
             None => state,
@@ -96,8 +124,8 @@ impl Status {
 
     /// Whether this TCP port is closed on the outer interfaces.
     pub fn closes_tcp(&self, port: u16) -> bool {
-        let Some(allow) = &self.allow else { return false };
-        self.ports_closed && !allow.iter().any(|ports| ports.includes(port, Protocol::Tcp))
+        let is_listed = self.allow.iter().flatten().any(|ports| ports.includes(port, Protocol::Tcp));
+        self.closed.contains(&port) || (self.ports_closed && !is_listed)
     }
 
     /// Whether the health check fails. A default must not make a working node unhealthy, so the check fails only if the
@@ -109,14 +137,15 @@ impl Status {
 
 #[cfg(test)]
 mod tests {
-    use super::{Mesh, Status};
+    use super::{Kubernetes, Mesh, Status};
     use mesh::firewall::ports::Ports;
 
     #[test]
     fn the_status_is_unhealthy_only_if_a_configured_port_list_is_not_applied() {
         let status = |mesh, allow: bool, ports_closed| {
             let allow = allow.then(|| vec![Ports::SSH]);
-            Status { mesh, allow, ports_closed, cause: None, mistakes: Vec::new(), rules: 0 }
+            let (kubernetes, closed) = (Kubernetes::AsConfigured, Vec::new());
+            Status { mesh, allow, ports_closed, kubernetes, closed, cause: None, mistakes: Vec::new(), rules: 0 }
         };
 
         // The arguments of `status`: the mesh, whether node.yaml has a list of ports, and whether the others are
@@ -125,6 +154,8 @@ mod tests {
             (status(Mesh::Closed, false, false), false, "the mesh is closed; other ports are not filtered"),
             (status(Mesh::Closed, true, true), false, "the mesh is closed; open ports: 22/tcp, gossip, WireGuard"),
             (status(Mesh::Closed, true, false), true, "the mesh is closed, but every port is OPEN"),
+            (status(Mesh::Absent, false, false), false, "there is no mesh; other ports are not filtered"),
+            (status(Mesh::Absent, true, false), true, "there is no mesh, and every port is OPEN"),
             (status(Mesh::Open, false, false), false, "the mesh is OPEN to the neighbours of this host"),
             (
                 status(Mesh::Open, true, false),

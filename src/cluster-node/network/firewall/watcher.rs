@@ -1,5 +1,5 @@
-//! The task of `node-agent start` that restores the nftables tables while the interface exists. It wakes on nftables
-//! events and on changes of the host's IPv4 addresses, and has no timer while idle.
+//! The task of `node-agent start` that restores the nftables tables. It wakes on nftables events, on changes of the
+//! host's IPv4 addresses and by [`reload`], and has no timer while idle.
 
 use std::io;
 use std::sync::Arc;
@@ -7,16 +7,19 @@ use std::time::Duration;
 
 use log::{info, warn};
 use netlink_sys::protocols::{NETLINK_NETFILTER, NETLINK_ROUTE};
+use tokio::sync::Notify;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::sleep;
 
 use super::events::{Events, Wake};
-use super::host::host;
+use super::host::{host, kubernetes, runs_k3s};
 use super::nftables::{self, Nftables, is_transient};
-use super::plan::{Plan, Section, configured};
+use super::plan::{Plan, configured};
+use super::status::{Mesh, Status};
 use super::{reserved, tables};
 use crate::wg::{self, Presence, Settings};
 use base::logging::reason;
+use config::{NodeYaml, Part};
 use mesh::firewall::Host;
 use node::{Node, Paths};
 
@@ -24,14 +27,23 @@ use node::{Node, Paths};
 const RELOAD_DELAY: Duration = Duration::from_millis(100);
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
+static RELOAD: Notify = Notify::const_new();
+
+/// Makes the task of this process compare the tables with the node's state.
+pub fn reload() {
+    RELOAD.notify_one();
+}
+
 /// The running task. It ends when this value is dropped, and the tables stay.
 pub struct Watcher(JoinHandle<()>);
 
 impl Watcher {
     /// Starts the task. Must be called inside a tokio runtime.
     pub fn spawn(paths: &Paths, node: &Node) -> Watcher {
-        let section = configured(paths).unwrap_or_default();
-        let task = Task { paths: paths.clone(), link: Settings::of(node), host: host(node), section };
+        // If the file is gone or in the middle of an edit, the settings with which the agent has started apply.
+        let started = || NodeYaml::parse(node.config.text().unwrap_or_default().as_bytes());
+        let file = configured(paths).filter(|file| !file.is_empty).unwrap_or_else(started);
+        let task = Task { paths: paths.clone(), link: Settings::of(node), host: host(paths, node), file };
         Watcher(tokio::spawn(task.run()))
     }
 }
@@ -46,7 +58,7 @@ struct Task {
     paths: Paths,
     link: Settings,
     host: Host,
-    section: Section,
+    file: NodeYaml,
 }
 
 impl Task {
@@ -56,7 +68,7 @@ impl Task {
             if !is_transient(&error) {
                 if let Err(error) = Nftables::open().and_then(|nftables| nftables.probe()) {
                     // Without nftables there is no table to restore.
-                    let outcome = Plan::new(&self.section, &self.host).refused(&error);
+                    let outcome = Plan::new(&self.file, self.paths.platform(), &self.host, true).refused(&error);
                     outcome.status.record(&self.paths);
                     return;
                 }
@@ -75,11 +87,10 @@ impl Task {
 
         let mut loaded = None;
         loop {
-            if wg::presence(&self.link).await? == Presence::Ours {
-                self.host.host_networks = wg::held(&self.link.interface).await?;
-                let plan = Plan::new(&self.section, &self.host);
+            if let Some(host) = self.present_host().await? {
+                let plan = Plan::new(&self.file, self.paths.platform(), &host, host.address.is_some());
                 if loaded.as_ref() != Some(&plan) {
-                    let Some(plan) = self.load(plan, &nftables).await? else { continue };
+                    let Some(plan) = self.load(plan, host, &nftables).await? else { continue };
                     loaded = Some(plan);
                 }
             }
@@ -87,34 +98,50 @@ impl Task {
             tokio::select! {
                 changed = tables.next(|event| event.sender != nftables.port && is_about_ours(event)) => {
                     if changed? == Wake::Event && loaded.is_some() {
-                        info!("another process has changed the firewall; it is restored while {} exists", self.link.interface);
+                        info!("another process has changed the firewall; it is restored");
                     }
-                    // `node-agent wg0` may have loaded a newer section, which the old one must not replace.
-                    if let Some(newer) = configured(&self.paths).filter(|section| !section.is_partial) {
-                        self.section = newer;
+                    // `node-agent wg0` may have loaded a newer file, which the old one must not replace.
+                    if let Some(newer) = configured(&self.paths).filter(is_whole) {
+                        self.file = newer;
                     }
                     loaded = None;
                 }
                 // The virtual IP is renewed each second, and no rule depends on it.
                 changed = addresses.next(|event| !event.mentions(node::underlay::VIRTUAL_IP_LABEL)) => drop(changed?),
+                () = RELOAD.notified() => {}
             }
         }
     }
 
+    /// The facts for the rules; `None` while `node-agent wg0` starts or restarts, and its tables have to stay.
+    async fn present_host(&self) -> io::Result<Option<Host>> {
+        let address = match wg::presence(&self.link).await? {
+            Presence::Ours => self.host.address,
+            _ if Status::recorded(&self.paths).is_some_and(|status| status.mesh == Mesh::Absent) => None,
+            _ => return Ok(None),
+        };
+        Ok(Some(Host {
+            address,
+            k3s: self.host.k3s || runs_k3s(&self.paths, &self.file.config),
+            kubernetes: kubernetes(&self.paths),
+            host_networks: wg::held(&self.link.interface).await?,
+            ..self.host.clone()
+        }))
+    }
+
     /// Loads the plan and records the status. Returns the plan if it is loaded; `None` if the caller has to try again.
-    async fn load(&self, plan: Plan, nftables: &Arc<Nftables>) -> io::Result<Option<Plan>> {
+    async fn load(&self, plan: Plan, host: Host, nftables: &Arc<Nftables>) -> io::Result<Option<Plan>> {
         // `node-agent wg0 --down` deletes the interface first. So either the check below finds no interface, or that
-        // command waits for the lock until this load has ended. This task never deletes the tables: only that command
-        // knows whether they are to stay, as in a restart.
+        // command waits for the lock until this load has ended. This task never takes away the rules for the mesh: only
+        // that command knows whether they are to stay, as in a restart.
         let paths = self.paths.clone();
         let lock = spawn_blocking(move || tables::lock(&paths)).await?;
-        if wg::presence(&self.link).await? != Presence::Ours {
+        if self.present_host().await?.as_ref() != Some(&host) {
             return Ok(None);
         }
 
         let socket = Arc::clone(nftables);
         let paths = self.paths.clone();
-        let host = self.host.clone();
         // A commit may wait for the kernel to load modules, which must not delay the peers.
         let (outcome, plan) = spawn_blocking(move || {
             let mut outcome = plan.apply(&socket);
@@ -134,6 +161,11 @@ impl Task {
         sleep(RELOAD_DELAY).await;
         Ok(Some(plan))
     }
+}
+
+/// Whether the agent could start with this file. One that is in the middle of an edit is not applied.
+fn is_whole(file: &NodeYaml) -> bool {
+    !file.is_empty && !file.is_partial && file.mistakes_in(Part::Node).is_empty()
 }
 
 /// Whether an event concerns a table that the task restores.

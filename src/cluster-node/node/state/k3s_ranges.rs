@@ -27,7 +27,7 @@ fn read(paths: &Paths, file: &str) -> Option<Ranges> {
 }
 
 /// Adds the stored networks to `config`. The firewall, invitations and k3s itself all read them from `config`.
-pub(super) fn recall(paths: &Paths, config: &mut Config) {
+pub fn recall(paths: &Paths, config: &mut Config) {
     if let Some(ranges) = stored(paths)
         && config.roles.k3s != Some(false)
     {

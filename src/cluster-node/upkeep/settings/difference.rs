@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use config::forms::top_level_key;
 use config::url::redacted;
-use config::{NodeYaml, Part, inherited, k3s_binary};
+use config::{NodeYaml, Part, Platform, inherited, k3s_binary};
 
 /// The keys whose values are never shown. The options of k3s include passwords and tokens.
 const SECRET_KEYS: [&str; 20] = [
@@ -129,7 +129,9 @@ impl Difference {
         if differ(Part::Network) {
             difference.effects.insert(Effect::Network);
         }
-        if differ(Part::Firewall) {
+        // Any mistake opens SSH.
+        let policy = |file: &NodeYaml| file.policy(Platform::Machine, true);
+        if differ(Part::Firewall) || policy(&old) != policy(&new) {
             difference.effects.insert(Effect::Agent);
         }
         if differ(Part::Node) {
@@ -181,7 +183,9 @@ fn needs_trial(key: &str) -> bool {
 /// The effects of a change of a key of the node, and whether it can cut the owner off.
 fn consequences(key: &str) -> (&'static [Effect], bool) {
     match key.split_once('.').unwrap_or((key, "")) {
-        ("networking", "hosts") | ("roles", "capabilities.ephemeral") => (&[Effect::Agent], false),
+        ("networking", "hosts") | ("roles", "capabilities.ephemeral" | "capabilities.open_api") => {
+            (&[Effect::Agent], false)
+        }
         ("networking", name) if name.starts_with("wifi") => (&[], false),
         ("identity" | "networking", _) => (&[Effect::WireGuard, Effect::Gossip, Effect::Agent], true),
         ("cluster", "auth_key") | ("discovery", "node_name") => (&[Effect::Gossip, Effect::Agent, Effect::K3s], true),

@@ -90,8 +90,9 @@ impl Inputs {
 
         let survey = Survey::take(&Host::new(paths), Depth::Check);
         add_findings(&mut facts, &survey);
-        if let Ok(document) = &survey.report {
-            add_report(&mut facts, document);
+        match &survey.report {
+            Ok(document) => add_report(&mut facts, document),
+            Err(_) => facts.details.extend(network::firewall::Status::present(paths).map(|it| ("firewall", it.text()))),
         }
         facts
     }

@@ -102,7 +102,8 @@ fn during_a_load_a_restart_keeps_the_tables_and_a_stop_removes_them() {
         assert!(down.0.wait().expect("its status").success());
         wait_until("the agent sees no interface", SOON, || running.log().contains("there is no WireGuard link"));
 
-        let exist = || [!tables(&node.namespace).is_empty(), node.root.join("run/cluster-os/firewall.json").exists()];
+        let status = || kit::read(node.root.join("run/cluster-os/firewall.json")).expect("the status");
+        let exist = || [!tables(&node.namespace).is_empty(), status().contains(r#""mesh": "closed""#)];
         let was_ever_wrong = within(DELIVERY_TIMEOUT, || exist() != [are_kept; 2]);
         assert!(!was_ever_wrong, "{reason}: tables and status: {:?}", exist());
     }

@@ -74,6 +74,9 @@ struct Capabilities {
     k3s_binary: Option<Value>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     ephemeral: bool,
+    /// Set only with a virtual IP, because the new node may come to hold it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    open_api: bool,
 }
 
 #[derive(Serialize)]
@@ -89,7 +92,12 @@ impl Invitation {
         let has_ipv6 = config.discovery.bind_addr.is_ipv6();
         let server = cluster_settings::settings(&config.k3s.server);
         let binary = config.roles.capabilities.as_ref().and_then(|all| all.get("k3s_binary"));
-        let capabilities = binary.map(|binary| Capabilities { k3s_binary: Some(binary.clone()), ephemeral: false });
+        let open_api = config.roles.opens_api() && config.roles.virtual_ip().is_some();
+        let capabilities = (binary.is_some() || open_api).then(|| Capabilities {
+            k3s_binary: binary.cloned(),
+            ephemeral: false,
+            open_api,
+        });
 
         Invitation {
             cluster: Cluster { auth_key: key.text() },
@@ -127,7 +135,8 @@ impl Invitation {
         let options = serde_saphyr::ser_options! { prefer_block_scalars: false };
         let plain = Zeroizing::new(serde_saphyr::to_string_with_options(self, options).map_err(base::Error::new)?);
         let overridable = Zeroizing::new(inherited::invited(plain.as_bytes(), b"", version)?);
-        let body = String::from_utf8_lossy(&overridable);
+        let marked = Zeroizing::new(inherited::with_ports_for_machines(&overridable)?);
+        let body = String::from_utf8_lossy(&marked);
 
         let virtual_ip_note = if self.virtual_ip.is_some() { VIRTUAL_IP_NOTE } else { "" };
         Ok(Zeroizing::new([HEADER, virtual_ip_note, &body].concat()))
@@ -154,6 +163,9 @@ impl Invitation {
         }
         if self.capabilities().is_some_and(|all| all.ephemeral) {
             rest += "NODE_EPHEMERAL=true\n";
+        }
+        if self.capabilities().is_some_and(|all| all.open_api) {
+            rest += "NODE_OPEN_API=true\n";
         }
         if let Some(address) = virtual_ip {
             rest += &format!("NODE_VIRTUAL_IP={address}\n");

@@ -159,6 +159,8 @@ mod tests {
             mesh: firewall::Mesh::Closed,
             allow: None,
             ports_closed: false,
+            kubernetes: mesh::firewall::Kubernetes::AsConfigured,
+            closed: Vec::new(),
             cause: None,
             mistakes: Vec::new(),
             rules: 1,

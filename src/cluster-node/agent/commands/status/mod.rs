@@ -15,6 +15,7 @@ use findings::{Finding, Findings, Kind, Severity};
 use health::{Depth, Survey};
 use network::connection::current::current_report;
 use network::connection::notes;
+use network::firewall;
 use network::report::tunnel_state::State;
 use network::report::{Document, Peer, VERSION, expelled};
 use node::machine::image;
@@ -84,16 +85,20 @@ fn show_without_report(host: &Host, findings: &Findings, json: bool) -> Result<(
         findings: &'a [Finding],
         #[serde(skip_serializing_if = "Option::is_none")]
         system: Option<String>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        firewall: Option<firewall::Status>,
     }
 
     // The command's own error says that there is no report.
     let trouble: Vec<_> = findings.errors().filter(|error| error.kind != Kind::Agent).map(Finding::to_string).collect();
     let warnings = findings.warnings().map(Finding::to_string).collect::<Vec<_>>();
     let system = image::state(&host.paths);
+    let firewall = firewall::Status::present(&host.paths);
     if !json {
-        print_text(&(labelled("system", &system) + &labelled("wrong", &trouble) + &labelled("warning", &warnings)))
+        let state = labelled("firewall", &firewall.as_ref().map(firewall::Status::text)) + &labelled("system", &system);
+        print_text(&(state + &labelled("wrong", &trouble) + &labelled("warning", &warnings)))
     } else if host.is_machine() {
-        print_json(&Machine { version: VERSION, trouble, warnings, findings, system })
+        print_json(&Machine { version: VERSION, trouble, warnings, findings, system, firewall })
     } else {
         Ok(())
     }
