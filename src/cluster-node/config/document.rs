@@ -91,6 +91,7 @@ impl Document {
             Ok(root) => Document { root, unreadable: Vec::new(), mistakes: Vec::new() },
             Err(error) => Document::recover(&text, &error),
         };
+        document.note_swallowed_firewall(&text);
         if !is_lossy {
             return document;
         }
@@ -104,6 +105,18 @@ impl Document {
             }
         }
         document
+    }
+
+    /// Marks `firewall` as unreadable if its lines have become part of a text, as after an unclosed quote. If it counted
+    /// as absent, every port would open.
+    fn note_swallowed_firewall(&mut self, text: &str) {
+        let name = "firewall";
+        let is_known = self.unreadable.contains(&name) || self.root.entries().iter().any(|entry| entry.key == name);
+        if !is_known && let Some(index) = text.lines().position(|line| line.starts_with("firewall:")) {
+            let invalid = Invalid::new("the section is part of a text above it", "close the quote of that text");
+            self.unreadable.push(name);
+            self.mistakes.push(Mistake::new(Some(index + 1), name, invalid));
+        }
     }
 
     /// Parses a text with a syntax error section by section. Each section is parsed together with the good sections

@@ -289,6 +289,14 @@ mod tests {
     }
 
     #[test]
+    fn an_unreadable_section_leaves_only_ssh_open() {
+        for text in ["firewall:\n  allow: [22, 443\n", "cluster:\n  name: \"a\nfirewall: {allow: [80]}\n  region: b\"\n"] {
+            assert_eq!(read(text).0.as_deref(), Some("22/tcp"), "{text}");
+            assert!(!NodeYaml::parse(text.as_bytes()).is_empty, "{text}");
+        }
+    }
+
+    #[test]
     fn a_mistake_closes_no_port_if_the_owner_has_written_no_list() {
         let no_yaml = "a: [\n".repeat(50);
         for text in ["firewall: flase", "firewall: {trust: '*'}", "mtu: 1\nlogging: {allow: 1}", "roles: [", &no_yaml] {

@@ -77,7 +77,7 @@ pub struct NodeYaml {
     pub warnings: Vec<Mistake>,
     /// Whether an unknown key or a section with a syntax error is left out, so that no program changes the file.
     pub is_partial: bool,
-    /// Whether the file has no key at all.
+    /// Whether the file has no key at all, not even one with a syntax error.
     pub is_empty: bool,
     /// The line of `cluster.auth_key`, with or without a value.
     auth_key_line: Option<usize>,
@@ -136,7 +136,7 @@ impl NodeYaml {
             firewall,
             k3s_binary: K3sBinary::read(reader, &sections.get("roles").child("capabilities").child("k3s_binary")),
             is_partial: !unreadable.is_empty(),
-            is_empty: root.entries().is_empty(),
+            is_empty: root.entries().is_empty() && unreadable.is_empty(),
             auth_key_line: sections.get("cluster").child("auth_key").line,
             mistakes: Vec::new(),
         }
