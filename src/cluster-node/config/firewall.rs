@@ -290,7 +290,9 @@ mod tests {
 
     #[test]
     fn an_unreadable_section_leaves_only_ssh_open() {
-        for text in ["firewall:\n  allow: [22, 443\n", "cluster:\n  name: \"a\nfirewall: {allow: [80]}\n  region: b\"\n"] {
+        for text in
+            ["firewall:\n  allow: [22, 443\n", "cluster:\n  name: \"a\nfirewall: {allow: [80]}\n  region: b\"\n"]
+        {
             assert_eq!(read(text).0.as_deref(), Some("22/tcp"), "{text}");
             assert!(!NodeYaml::parse(text.as_bytes()).is_empty, "{text}");
         }
