@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use crate::host::{Host, candidates, file_name, parent};
 use crate::lines;
-use crate::plan::{Plan, Program, is_word, list};
+use crate::plan::{Plan, Program};
+use crate::table::{is_word, list};
 use base::Context;
 use base::text::lookalike::{advice, lookalike};
 use base::text::placeholder::variable;

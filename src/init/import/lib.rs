@@ -10,10 +10,12 @@ mod crontab;
 pub mod host;
 mod lines;
 mod log_file;
+pub mod notes;
 pub mod plan;
 mod procfile;
 pub mod server;
 pub mod supervisor;
+pub mod table;
 #[cfg(test)]
 mod tests;
 

@@ -1,4 +1,5 @@
-//! The result of a translation, and the unit table that it becomes.
+//! The result of translating a `supervisord.conf`, a Procfile and a crontab: their units, and what `supervisorctl` has to
+//! know of them.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -7,10 +8,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::host::Helper;
 pub use crate::log_file::LogFile;
+use crate::notes::Notes;
 use crate::server::{Pool, Server};
-use base::text::{hash, printable};
+use crate::table::{Keys, READY_FD, key, list, unit_name, with_suffix};
 use units::unit::parser::MAX_UNITS;
-use units::unit::{JOBD, is_valid_name, literal};
 
 /// The unit that writes the log files of the programs, and the command of `initctl` that it runs.
 const LOG_FILES: &str = "log-files";
@@ -25,12 +26,6 @@ const SERVER_RULES: &str = "supervisor = { start-time = \"0s\", start-retries = 
 /// The variable in which `initctl launch` gets its command. The command is not in `exec`, because PID 1 would then
 /// mistake a child that the program leaves behind for its daemon, and would not restart the program.
 pub const COMMAND_VARIABLE: &str = "INITCTL_COMMAND";
-/// The descriptor on which `initctl launch` reports that it is ready.
-pub const READY_FD: i32 = 3;
-/// The longest name that leaves space for a suffix.
-const MAX_STEM_BYTES: usize = 55;
-/// The longest time that PID 1 accepts is a year.
-pub const MAX_SECONDS: u32 = 365 * 86_400;
 /// The default of both `stopwaitsecs` and `stop-timeout`.
 pub(crate) const STOP_SECONDS: u32 = 10;
 
@@ -50,8 +45,7 @@ pub struct Plan {
     /// The settings for PID 1 itself.
     #[serde(skip)]
     pub process: Process,
-    /// Each difference in meaning, with the places to which it applies.
-    notes: Vec<(String, Vec<String>)>,
+    notes: Notes,
 }
 
 /// The settings of `[supervisord]` that apply to PID 1, and that its units inherit.
@@ -103,8 +97,7 @@ pub struct Program {
     /// Whether its output bypasses `logd`.
     pub has_no_log: bool,
     pub(crate) stop_seconds: u32,
-    /// The lines of the unit in TOML.
-    pub(crate) keys: String,
+    pub(crate) keys: Keys,
 }
 
 impl Program {
@@ -119,11 +112,11 @@ impl Program {
 
     /// Adds a key with a value in TOML.
     pub(crate) fn set(&mut self, key: &str, value: impl Display) {
-        self.keys.push_str(&format!("{key} = {value}\n"));
+        self.keys.set(key, value);
     }
 
     pub(crate) fn set_text(&mut self, key: &str, text: &str) {
-        self.set(key, literal(text));
+        self.keys.set_text(key, text);
     }
 
     /// Sets the working directory and the variables.
@@ -148,20 +141,13 @@ impl Plan {
             base::bail!("there are two programs called {full_name}; rename one");
         }
 
-        let stem = stem.to_ascii_lowercase().replace(|letter: char| !is_word(letter) && letter != '.', "-");
-        let stem = stem.trim_matches(['-', '_', '.']);
-        let stem = if stem.is_empty() { "program" } else { stem };
-        let mut unit = stem.get(..MAX_STEM_BYTES).unwrap_or(stem).to_owned();
-        if !is_valid_name(&unit) || [JOBD, LOG_FILES, SERVER].contains(&unit.as_str()) {
-            unit.push_str("-program");
-        }
-
+        let mut unit = unit_name(stem, &[LOG_FILES, SERVER]);
         let is_taken = self.programs.iter().any(|other| other.unit == unit)
             || self.former_units.values().any(|former| *former == unit);
         if let Some(former) = self.former_units.get(&full_name) {
             unit.clone_from(former);
         } else if is_taken {
-            unit = format!("{unit}-{:08x}", hash(full_name.bytes()) as u32);
+            unit = with_suffix(&unit, &full_name);
         }
 
         self.programs.push(Program { unit: unit.clone(), ..program });
@@ -181,11 +167,7 @@ impl Plan {
 
     /// Records that a setting at `place` does not keep its meaning.
     pub(crate) fn note(&mut self, place: &str, text: &str) {
-        match self.notes.iter_mut().find(|(known, _)| known == text) {
-            Some((_, places)) if places.iter().any(|known| known == place) => {}
-            Some((_, places)) => places.push(place.to_owned()),
-            None => self.notes.push((text.to_owned(), vec![place.to_owned()])),
-        }
+        self.notes.add(place, text);
     }
 
     /// The uid to which a program has to change in order to run as `wanted`, if PID 1 runs as `own`. Only root can
@@ -199,7 +181,7 @@ impl Plan {
 
     /// One line for each difference in meaning.
     pub fn notes(&self) -> impl Iterator<Item = String> {
-        self.notes.iter().map(|(text, places)| printable(&format!("{}: {text}", places.join(", "))))
+        self.notes.lines()
     }
 
     /// Whether a program comes from a `supervisord.conf`.
@@ -238,7 +220,7 @@ impl Plan {
 
         // All programs wait for the same units, so they start in the order of the table.
         for program in &self.programs {
-            let mut text = format!("[unit.{}]\n{}", key(&program.unit), program.keys);
+            let mut text = program.keys.section(&program.unit);
             // A listener is bound to the server, because its pipes end with it. Any other helper is only wanted.
             let (binds, wants): (Vec<&str>, _) =
                 helpers.iter().partition(|name| **name == SERVER && program.pool.is_some());
@@ -253,18 +235,4 @@ impl Plan {
         units.extend(server);
         units.join("\n")
     }
-}
-
-/// Whether `letter` may be in a key of TOML without quotes.
-pub(crate) fn is_word(letter: char) -> bool {
-    letter.is_ascii_alphanumeric() || "_-".contains(letter)
-}
-
-fn key(name: &str) -> String {
-    if !name.is_empty() && name.chars().all(is_word) { name.to_owned() } else { literal(name) }
-}
-
-/// Writes `words` as a list of the unit table.
-pub fn list(words: impl IntoIterator<Item = impl AsRef<str>>) -> String {
-    format!("[{}]", words.into_iter().map(|word| literal(word.as_ref())).collect::<Vec<_>>().join(", "))
 }

@@ -8,7 +8,8 @@ use super::shared::Shared;
 use super::syntax::split_command;
 use super::{listener, output, restarts};
 use crate::host::{Host, User, file_name, join};
-use crate::plan::{COMMAND_VARIABLE, MAX_SECONDS, Plan, Program, READY_FD, STOP_SECONDS, list};
+use crate::plan::{COMMAND_VARIABLE, Plan, Program, STOP_SECONDS};
+use crate::table::{MAX_SECONDS, READY_FD, list};
 use base::Context;
 use base::signal;
 use base::text::placeholder::variable;
@@ -178,7 +179,7 @@ fn complete_process(
         program.set_surroundings(&directory, &variables);
     }
 
-    program.keys.insert_str(0, &format!("exec = {}\n", list(&argv)));
+    program.keys.set_first("exec", list(&argv));
     Ok(program)
 }
 

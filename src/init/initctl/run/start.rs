@@ -21,8 +21,9 @@ use crate::readers::table_files::read_files;
 use crate::target::Target;
 use base::logging::reason;
 use import::host::{Context, Helper, join};
-use import::plan::{MAX_SECONDS, SERVER};
+use import::plan::SERVER;
 use import::server::Level;
+use import::table::MAX_SECONDS;
 use units::control::{Status, UnitStatus};
 use units::logs::syslog;
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use base::text::printable;
-pub use import::plan::list;
+pub use import::table::list;
 use units::unit::{is_valid_name, literal, parse_table};
 
 /// The longest name that leaves space for a suffix such as `-pre12`.
