@@ -13,6 +13,7 @@ mod log_file;
 pub mod notes;
 pub mod plan;
 mod procfile;
+pub mod s6;
 pub mod server;
 pub mod supervisor;
 pub mod table;

@@ -13,7 +13,7 @@ use crate::display::key_help;
 use crate::exit_code::Error;
 use crate::output::print_ok;
 use crate::readers::log_reader::TimeRange;
-use crate::run::{launch, log_files, pidproxy, record, server, session, start};
+use crate::run::{launch, log_files, pidproxy, record, s6, server, session, start};
 use cli::Invocation;
 use units::unit::Operation;
 use units::unit::table::SHIPPED_TABLE;
@@ -23,6 +23,11 @@ const DEFAULT_LOG_LINES: u64 = 100;
 
 /// Runs the command in `arguments`, which do not include the program's name. Returns the exit code.
 pub(super) fn run(arguments: Vec<OsString>, build: &str) -> Result<u8, Error> {
+    if let [command, step, rest @ ..] = arguments.as_slice()
+        && command == import::s6::COMMAND
+    {
+        return s6::run_step(&step.to_string_lossy(), rest);
+    }
     if arguments.first().and_then(|name| name.to_str()).is_some_and(Internal::has_subcommand) {
         return match cli::parse(arguments)? {
             Invocation::Run(Internal::Detached { name, program, arguments }) => {
@@ -39,6 +44,7 @@ pub(super) fn run(arguments: Vec<OsString>, build: &str) -> Result<u8, Error> {
         };
     }
 
+    let (arguments, container_command) = s6::split_command(arguments);
     let command = match arguments::parse(arguments)? {
         Invocation::Help(name) => return print_ok(&help_page(&name)),
         Invocation::Version => return print_ok(&format!("initctl {} ({build})\n", env!("CARGO_PKG_VERSION"))),
@@ -74,8 +80,13 @@ pub(super) fn run(arguments: Vec<OsString>, build: &str) -> Result<u8, Error> {
         Command::BootChart { text, target } => draw::boot_chart(text, &target),
         Command::Metrics(target) => status::metrics(&target),
         Command::Check { root, json: true, .. } => check::print_json(root.as_deref().unwrap_or(Path::new("/"))),
+        Command::Check { files, .. } if matches!(&files[..], [path] if s6::is_tree(path)) => s6::check(&files[0]),
         Command::Check { files, root, .. } => check::run(root.as_deref().unwrap_or(Path::new("/")), &files),
         Command::Convert { files } => check::convert(&files),
+        Command::Run { files, budget, only } if files.iter().any(|path| s6::is_tree(path)) => match &files[..] {
+            [root] if only.is_empty() => s6::start(root, budget, &container_command),
+            _ => Err("the directory of s6-overlay runs alone, without other files and --only".to_owned().into()),
+        },
         Command::Run { files, budget, only } => start::run(&files, budget, only),
         Command::Table => print_ok(SHIPPED_TABLE),
         Command::List(target) => status::names(&target),

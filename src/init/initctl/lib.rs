@@ -1,6 +1,6 @@
 //! `initctl`, the command line tool that controls PID 1. It reads files and sends signals to PID 1; [`units`] defines
 //! the formats. Under the names `systemctl` and `journalctl` it acts as these programs (`systemd_compat`), and
-//! likewise as `supervisord` and `supervisorctl` (`run`).
+//! likewise as `supervisord`, `supervisorctl` and s6-overlay's `halt` (`run`).
 //!
 //! `arguments` parses the command line, and `dispatch` calls one of the `commands`. These read the node through
 //! `readers`, and print what the pure modules `display` and `picture` return.
@@ -49,6 +49,10 @@ pub fn run(arguments: impl Iterator<Item = OsString>, build: &str) -> u8 {
     if path.ends_with("supervisorctl") {
         sys::logger::init("supervisorctl", Target::Stderr, LevelFilter::Info);
         return run::supervisorctl::run(path, arguments.collect());
+    }
+    if run::s6::is_halt(path) {
+        sys::logger::init("halt", Target::Stderr, LevelFilter::Info);
+        return report(run::s6::halt());
     }
     systemd_compat::run(&program, &mut arguments).unwrap_or_else(|| run_initctl(arguments, build))
 }

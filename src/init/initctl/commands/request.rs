@@ -257,7 +257,7 @@ pub(super) fn unit_id(name: &str, status: &Status) -> Result<UnitId, Error> {
 }
 
 /// Queues one request. If the queue is full, tries again for up to [`QUEUE_FULL_TIMEOUT`].
-pub(super) fn queue_request(document: &Document, pid: i32, number: i32) -> Result<(), Error> {
+pub(crate) fn queue_request(document: &Document, pid: i32, number: i32) -> Result<(), Error> {
     let unable = |code, cause: &str| Error::new(code, format!("unable to send a request to process {pid}: {cause}"));
     let end = Instant::now() + QUEUE_FULL_TIMEOUT;
     let mut warned = false;

@@ -6,12 +6,15 @@
 //! A `session` performs Supervisor's operations. `actions` presents them as `supervisorctl`, and `methods` as XML-RPC.
 //! The unit `server` has the sockets, the `listeners` and the `journal`. It also repairs the `private_directory`, and
 //! knows the container's environment, which is stored in no file.
+//!
+//! A tree of s6-overlay shares only `init_program` and `spare_logs` with all that: see `s6`.
 
 mod account;
 mod actions;
 mod exit_status;
 mod fifo_reader;
 mod http;
+mod init_program;
 mod journal;
 pub(crate) mod launch;
 mod listeners;
@@ -21,6 +24,7 @@ pub(crate) mod pidproxy;
 mod private_directory;
 mod process_infos;
 pub(crate) mod record;
+pub(crate) mod s6;
 pub(crate) mod server;
 pub(crate) mod session;
 pub(crate) mod spare_logs;

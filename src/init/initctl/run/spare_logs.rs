@@ -8,6 +8,7 @@ use nix::unistd::{AccessFlags, access};
 
 use crate::readers::status_document::Document;
 use crate::target::Target;
+use import::s6::paths;
 use units::control::status::is_private_directory;
 
 /// The variable in which `logd` gets the directory.
@@ -30,7 +31,8 @@ pub(crate) fn find(target: &Target) -> Option<PathBuf> {
     let table = Document::open(target).ok()?.read().ok()?.status.table.file?;
     let private = Path::new(&table).parent()?.strip_prefix("/").ok()?;
     let is_inside = private.components().all(|part| matches!(part, Component::Normal(_)));
-    if !is_inside || !is_private_directory(private) {
+    let is_of_s6 = Path::new("/").join(private) == Path::new(paths::PRIVATE);
+    if !is_inside || !(is_private_directory(private) || is_of_s6) {
         return None;
     }
 

@@ -5,12 +5,13 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{self, Command, Stdio};
 use std::time::Duration;
-use std::{env, fs, io, thread};
+use std::{fs, io, thread};
 
 use log::{LevelFilter, warn};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
 use super::account::{as_user, become_user};
+use super::init_program::{self, find_program, unable};
 use super::private_directory::{self, PID};
 use super::record::{Record, TABLE};
 use super::translation::{host, own_context, read_all, translate};
@@ -23,11 +24,9 @@ use base::logging::reason;
 use import::host::{Context, Helper, join};
 use import::plan::SERVER;
 use import::server::Level;
-use import::table::MAX_SECONDS;
 use units::control::{Status, UnitStatus};
 use units::logs::syslog;
 
-const INIT: &str = "clusteros-init";
 /// The interval and the number of the checks whether an init in the background has published its status.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const MAX_POLLS: u32 = 1000;
@@ -63,7 +62,7 @@ fn start_in(
     let initctl = find_program("initctl", &context)?;
     let helper =
         |directory: &Path| Some(Helper { initctl: initctl.clone(), directory: directory.display().to_string() });
-    let mut init = Command::new(find_program(INIT, &context)?);
+    let mut init = init_program::command(&context)?;
 
     context.helper = helper(directory);
     let mut plan = translate(&texts, &context)?;
@@ -96,12 +95,7 @@ fn start_in(
     plan.notes().for_each(|note| warn!("{note}"));
     init.arg("--units").arg(directory.join(TABLE));
     let is_supervisord = name.is_some() || plan.has_supervised_program();
-    if let Some(time) = budget {
-        init.arg("--budget").arg(time);
-    } else if is_supervisord {
-        // supervisord keeps the order of its stops however long they take. So does PID 1 within a budget.
-        init.arg("--budget").arg(format!("{MAX_SECONDS}s"));
-    }
+    init_program::set_budget(&mut init, budget, is_supervisord);
 
     let settings = plan.process.clone();
     raise_limit("minfds", Resource::RLIMIT_NOFILE, settings.min_files.into());
@@ -138,10 +132,6 @@ fn start_in(
 
     write_pid_files(process::id());
     Err(unable("execute clusteros-init", &init.arg0(name).exec()))
-}
-
-fn unable(what: &str, cause: &io::Error) -> Error {
-    Error::new(FAILURE, format!("unable to {what}: {}", reason(cause)))
 }
 
 /// `initctl detached`: waits for the end of its input, and then executes `program` under `name`.
@@ -182,19 +172,6 @@ fn detach(initctl: &str, name: OsString, init: &Command, write_pid_files: &dyn F
         thread::sleep(POLL_INTERVAL);
     }
     Ok(())
-}
-
-/// Finds the program `name` beside this one, or in `PATH`.
-fn find_program(name: &str, context: &Context) -> Result<String, Error> {
-    if let Ok(this_program) = env::current_exe() {
-        let beside = this_program.with_file_name(name);
-        if beside.is_file() {
-            return Ok(beside.display().to_string());
-        }
-    }
-    host(context).program(name).ok_or_else(|| {
-        Error::new(FAILURE, format!("unable to find {name}: it is neither beside this program nor in PATH; install it"))
-    })
 }
 
 /// Raises a limit to at least `wanted`, as the setting `key` asks.

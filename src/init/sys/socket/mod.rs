@@ -6,6 +6,7 @@ pub mod fragmentation;
 pub mod loopback;
 pub mod notify_socket;
 mod option;
+pub mod passed_fds;
 pub mod received_fds;
 pub mod reply_source;
 pub mod sd_notify;
