@@ -8,7 +8,7 @@ set -uo pipefail
 
 is_saved() { plain find --no-lock --json "$1" | grep -q '"path"' || because "no backup has $1"; }
 
-# Only a machine has /var/kept.
+# A Debian host has no /var/kept.
 disk_on_data() {
     mkdir -p "$root/var/kept/data" || return
     mount_disk "$root/data" || return
@@ -16,13 +16,163 @@ disk_on_data() {
     mount_disk "$root/srv" || return
     touch "$root/srv/mounted-by-hand" || return
     mount_disk "$root/mnt/media" || return
+    touch "$root/mnt/media/film" || return
+    mount_disk "$root/var/lib/app" || return
+    touch "$root/var/lib/app/rows" || return
     mount_disk "$root/opt/share" || return
-    configure 'disks: {/data: {label: data}, /mnt/media: {label: media}}' || return
+    configure 'disks: {/data: {label: data}, /mnt/media: {label: media}, /var/lib/app: {label: app}}' || return
 
     agent backup now || return
     is_saved wedding.jpg || return
     is_saved mounted-by-hand || return
-    says 'no backup has /mnt/media, /opt/share' findings
+    is_saved film || return
+    is_saved rows || return
+    says 'no backup has /opt/share' findings
+}
+
+# `pod [ro:]PATH...` starts a container that has these paths mounted. Its process is $pod.
+pod() {
+    local box
+    box=$(mktemp -d "$work/box.XXXX") || return
+    # shellcheck disable=SC2016 # the inner shell expands them
+    unshare --mount bash -ec 'mount --bind "$0" "$0"; cd "$0"; mkdir old usr proc
+        mount --rbind /usr usr; ln -s usr/{bin,lib,lib64} .; mount -t proc proc proc
+        for path; do
+            if [ -d "${path#ro:}" ]; then point=$(mktemp -d v.XXXX); else point=$(mktemp v.XXXX); fi
+            mount --bind "${path#ro:}" "$point"
+            [[ $path != ro:* ]] || mount -o remount,bind,ro "$point"
+        done
+        pivot_root . old; umount --lazy /old; touch /up; exec sleep 1d' "$box" "$@" &
+    pod=$!
+    within "$generous" test -e "$box/up"
+}
+is_not_saved() { ! is_saved "$1" >/dev/null 2>&1 || because "a backup has $1"; }
+has_sources() {
+    local saved
+    saved=$(agent backup status --json | jq -r '.sources[1:] | join(" ")') || return
+    [ "${saved//$root/}" = "$1" ] || because "the sources are: $saved"
+}
+
+host_paths() {
+    local app=$root/var/lib/app pod
+    put "$app/db" rows || return
+    put "$root/srv/wiki" page || return
+    put "$root/srv/read-only" page || return
+    put "$root/var/log/pods" line || return
+    put "$root/var/volumes/pvc-2_default_db/part" rows || return
+    echo rows >"$root/var/lib/single.db" || return
+    configure || return
+    pod "$app/db" "$app" "$root/srv/wiki/file" "ro:$root/srv/read-only" "$root/var/log/pods" "$root/var/lib" \
+        "$root/var/volumes/pvc-2_default_db/part" "$root/var/lib/single.db" || return
+    agent backup now || return
+    has_sources 'default/db /srv/wiki /var/lib/app' || return
+    says 'no backup has /var/lib/single.db' findings || return
+
+    end_jobs "$pod" || return
+    put "$app/db" later || return
+    agent backup now || return
+    restore_onto second || return
+    has_contents "$app/db" later || return
+    has_sources 'default/db /srv/wiki /var/lib/app'
+}
+
+excluded() {
+    local cache=$photos/thumbnails writer
+    mkdir -p "$root"/{data,var/kept/data} || return
+    mount --bind "$root/var/kept/data" "$root/data" || return
+    mount_disk "$root/mnt/media" || return
+    mkdir -p "$root/data/films [4k]" "$root/data/films 4" "$cache" "$photos"/{tmp,untagged} "$storage/pvc-2_default_metrics" || return
+    touch "$root/data/films [4k]/no-1" "$cache/no-2" "$photos/tmp/no-3" "$storage/pvc-2_default_metrics/no-4" \
+        "$root/mnt/media/no-5" "$root/data/films 4/yes-1" "$photos"/untagged/{yes-2,CACHEDIR.TAG} || return
+    echo 'Signature: 8a477f597d28d172789f06886806bc55' >"$cache/CACHEDIR.TAG" || return
+    configure "  exclude: ['/data/films [4k]', default/metrics, default/photos/tmp, /mnt/media]" \
+        'disks: {/mnt/media: {label: media}}' || return
+
+    while sleep 0.05; do mktemp -p "$cache" && mktemp -p "$photos/tmp"; done >/dev/null &
+    writer=$!
+    succeeds || return
+    end_jobs "$writer"
+    has_kinds _photos complete || return
+    is_not_saved 'no-*' || return
+    is_saved yes-1 || return
+    is_saved yes-2 || return
+    says 'default/metrics, by backup.exclude' agent backup status || return
+    says '_photos/thumbnails, by its CACHEDIR.TAG' agent backup status
+}
+
+no_second_copy() {
+    mkdir -p "$root"/{var/kept,root,opt/cni/bin} || return
+    touch "$root/root/.ash_history" "$root/opt/cni/bin/bridge" || return
+    CLUSTER_AUTH_KEY=$key NODE_ADVERTISE=10.0.0.1 agent init || return
+    has_no_finding || return
+
+    put "$root/home/me" notes || return
+    put "$root/var/lib/app" rows || return
+    pod "$root/var/lib/app" || return
+    says 'no backup of its data (/home, /var/lib/app)' findings
+}
+
+upload_limit() {
+    local began=$SECONDS
+    mkdir -p "$photos" || return
+    head -c 4M /dev/urandom >"$photos/film" || return
+    configure '  upload_limit: 8Mbit' || return
+    succeeds || return
+    # restic sends the bytes of the first second at once.
+    [ $((SECONDS - began)) -ge 3 ] || because "4 MB took $((SECONDS - began)) s"
+}
+
+# The file is read-only, as a Secret of Kubernetes is.
+mounted_node_yaml() {
+    local file=$root/etc/cluster-os/node.yaml
+    configure '  keep_daily: 9' || return
+    night one || return
+    computer second || return
+    replace_node || return
+    cp "$file" of-the-host.yaml || return
+    mount --bind -o ro of-the-host.yaml "$file" || return
+    agent restore n1 --yes || return
+    start_node || return
+    has_contents "$photos" one || return
+
+    echo 'firewall: {allow: [443]}' >>of-the-host.yaml || return
+    agent init || return
+    says n1 agent info || return
+    says keep_daily agent config show || return
+    says firewall.allow agent config show || return
+    night two || return
+    says keep_daily plain dump latest --path "$root/var/lib/cluster-os/backup/settings" \
+        "$root/var/lib/cluster-os/backup/settings/node.yaml"
+}
+
+linked_node_yaml() {
+    local file=$root/etc/cluster-os/node.yaml
+    configure || return
+    night one || return
+    computer second || return
+    replace_node || return
+    mv "$file" linked.yaml || return
+    ln -s "$work/linked.yaml" "$file" || return
+    agent restore n1 --yes || return
+    NODE_ALERT_AFTER=10m start_node || return
+    has_contents "$photos" one || return
+    [ -L "$file" ] || because 'the link is replaced' || return
+
+    rm linked.yaml || return
+    refuses 'a link to a file that does not exist' agent init
+}
+
+new_container() {
+    local file=$root/etc/cluster-os/node.yaml
+    NODE_ALERT_AFTER=17m configure '# mine' || return
+    grep -q 17m "$file" || return
+    NODE_ALERT_AFTER=17m agent init || return
+    rm -r "${root:?}/etc" || return
+
+    agent init || return
+    grep -q '# mine' "$file" || return
+    ! grep 17m "$file" || return
+    night one
 }
 
 mount_in_a_volume() {
@@ -175,6 +325,7 @@ full_repository() {
     succeeds
 }
 
+scenes host_paths excluded no_second_copy upload_limit
 scenes disk_on_data mount_in_a_volume volume_elsewhere unmounted_volumes unmounted_destination deleted_files temporary_files \
     placeholder password_of_the_server other_restic full_repository
 summary

@@ -43,15 +43,21 @@ s3() {
 }
 
 authorize() { agent backup status --json | jq -er .ssh_key >>home/.ssh/authorized_keys; }
+# `serve_ssh NAME` starts a server with a banner, and with a new host key.
+serve_ssh() {
+    dropbearkey -t ed25519 -f "host-key-$1" || return
+    dropbear -F -E -s -b banner -r "host-key-$1" -P dropbear.pid -p 127.0.0.1:2222 2>dropbear.log &
+    ssh_server=$!
+    await_port 2222
+}
 sftp() {
     local to=sftp://root@127.0.0.1:2222/backups
     # Only this mount namespace has the other home.
     install -d -m 700 home home/.ssh || return
     echo "root:x:0:0::$work/home:/bin/sh" >passwd || return
     mount --bind passwd /etc/passwd || return
-    dropbearkey -t ed25519 -f host-key || return
-    dropbear -E -s -r host-key -P dropbear.pid -p 127.0.0.1:2222 2>dropbear.log || return
-    await_port 2222 || return
+    echo 'Authorized use only, or else: 401 Unauthorized, and connection refused.' >banner || return
+    serve_ssh first || return
     new_node || return
     configure || return
     fails_with 'backup' || return
@@ -64,6 +70,21 @@ sftp() {
     agent restore n1 || return
     start_node || return
     describe "$photos" | diff photos.txt - || return
+    succeeds || return
+    says "$photos" agent backup restic snapshots --tag complete || return
+
+    # This old backup expires. Without its state, the next run checks the repository, and prunes it.
+    head -c 5M /dev/urandom >"$photos/dump" || return
+    agent backup restic backup --time '2020-12-01 02:00:00' --tag "node=$(node_id),complete" "$photos" || return
+    rm "$photos/dump" "$root/var/lib/cluster-os/backup.json" || return
+    configure '  keep_daily: 1' '  keep_weekly: 0' '  keep_monthly: 0' || return
+    succeeds || return
+    [ "$(du -sm "$work/home/backups" | cut -f 1)" -lt 5 ] || because 'nothing is pruned' || return
+
+    end_jobs "$ssh_server" || return
+    serve_ssh second || return
+    fails_with 'another SSH host key' || return
+    eval "$(findings | grep -o 'rm /[^ ;]*')" || return
     succeeds
 }
 

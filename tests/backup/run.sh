@@ -147,9 +147,6 @@ missing_disk() {
     mount -t tmpfs none "$media" || return
     echo film >"$media/film" || return
     configure 'disks: {/mnt/media: {label: media}}' || return
-    says 'leaves out   /mnt/media' agent backup status || return
-
-    configure '  disks: [/mnt/media]' 'disks: {/mnt/media: {label: media}}' || return
     succeeds || return
     umount "$media" || return
     fails_with 'the disk of /mnt/media is missing' || return

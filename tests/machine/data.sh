@@ -148,15 +148,15 @@ reboots() {
     # The record says that the power was cut while HALF and USED were being formatted. HALF must be formatted again, but
     # USED must stay untouched.
     # shellcheck disable=SC2016
-    inside sh -c 'for directory in /mnt /opt /srv /data /mnt/new /var/lib/longhorn; do echo $directory >$directory/kept; done
+    inside sh -c 'for directory in /home /mnt /opt /srv /data /mnt/new /var/lib/longhorn; do echo $directory >$directory/kept; done
         printf "HALF\nUSED\n" >/var/lib/cluster-os/formatting; initctl reboot &'
 
     within "$generous" has_started 2 || because "no second boot: $(tail -n 20 "$run/node1/console.log")" || return
     mounts /mnt/half ext4 || return
     mounts /var/lib/longhorn xfs || return
     has_new_k3s || return
-    [ "$(inside cat {/mnt,/opt,/srv,/data,/mnt/new,/var/lib/longhorn}/kept | xargs)" = \
-        '/mnt /opt /srv /data /mnt/new /var/lib/longhorn' ] || because "a file is lost" || return
+    [ "$(inside cat {/home,/mnt,/opt,/srv,/data,/mnt/new,/var/lib/longhorn}/kept | xargs)" = \
+        '/home /mnt /opt /srv /data /mnt/new /var/lib/longhorn' ] || because "a file is lost" || return
 
     ! grep -aE 'unable to (unmount|make .* read-only)' "$run/node1/console.log" &&
         ! inside dmesg | grep -i 'recovery' || because "a disk was not unmounted" || return

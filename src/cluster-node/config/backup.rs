@@ -5,6 +5,8 @@
 //! retention would delete snapshots.
 
 use std::collections::BTreeMap;
+use std::fmt;
+use std::path::PathBuf;
 
 use serde_json::{Map, Value};
 
@@ -16,12 +18,39 @@ use units::jobs::Schedule;
 
 /// The name of the section, at the top level and below `roles.capabilities`.
 pub const KEY: &str = "backup";
-const KEYS: [&str; 8] = ["to", "password", "env", "schedule", "disks", "keep_daily", "keep_weekly", "keep_monthly"];
+const KEYS: [&str; 10] = [
+    "to",
+    "password",
+    "env",
+    "schedule",
+    "disks",
+    "exclude",
+    "upload_limit",
+    "keep_daily",
+    "keep_weekly",
+    "keep_monthly",
+];
 const DEFAULT_SCHEDULE: &str = "0 2 * * *";
 const MAX_KEPT: usize = 1000;
 /// The prefixes of the variables that `backup.env` may not set: they would redirect restic, or the run sets them
 /// itself.
 const RESERVED_VARIABLES: [&str; 6] = ["RESTIC_PASSWORD", "RESTIC_REPOSITORY", "LD_", "PATH", "HOME", "TMPDIR"];
+
+/// The units of `backup.upload_limit`, in bytes a second. A bare `M` could mean bits or bytes.
+const RATE_UNITS: [(&str, u64); 12] = [
+    ("kbit", 125),
+    ("kbps", 125),
+    ("Mbit", 125_000),
+    ("Mbps", 125_000),
+    ("Gbit", 125_000_000),
+    ("Gbps", 125_000_000),
+    ("kB", 1000),
+    ("KB", 1000),
+    ("MB", 1_000_000),
+    ("GB", 1_000_000_000),
+    ("KiB", 1 << 10),
+    ("MiB", 1 << 20),
+];
 
 /// The settings of backups. Most are secrets, so there is no `Debug`.
 #[derive(Clone, PartialEq, Eq)]
@@ -33,10 +62,59 @@ pub struct Backup {
     pub env: BTreeMap<String, String>,
     /// When a backup begins, in local time.
     pub schedule: Schedule,
-    /// The mount points of the further disks that are saved.
+    /// The further directories that are saved.
     pub disks: Vec<String>,
+    /// What is not saved.
+    pub exclude: Vec<Exclusion>,
+    /// The highest rate of the upload, in KiB a second.
+    pub upload_limit: Option<u64>,
     /// Which backups stay.
     pub retention: Retention,
+}
+
+/// An entry of `backup.exclude`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Exclusion {
+    /// An absolute path.
+    Path(PathBuf),
+    /// A path within the volume of the claim `NAMESPACE/CLAIM`. It is empty for the whole volume.
+    Claim { name: String, inner: PathBuf },
+}
+
+impl Exclusion {
+    fn parse(text: &str) -> Result<Exclusion, Invalid> {
+        let invalid = |cause: &str| {
+            Invalid::new(cause, "write a whole path such as /mnt/media/films, or a claim such as default/metrics")
+        };
+        let text = text.trim();
+        let parts = Vec::from_iter(text.split('/').filter(|part| !matches!(*part, "" | ".")));
+        if text.contains(['*', '?']) {
+            return Err(invalid("it takes no patterns"));
+        }
+        if text.contains(char::is_control) || parts.contains(&"..") {
+            return Err(invalid("it has '..' or a control character"));
+        }
+
+        let is_of_kubernetes =
+            |name: &str| name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.'));
+        match parts.as_slice() {
+            [_, ..] if text.starts_with('/') => Ok(Exclusion::Path(format!("/{}", parts.join("/")).into())),
+            [namespace, claim, inner @ ..] if is_of_kubernetes(namespace) && is_of_kubernetes(claim) => {
+                Ok(Exclusion::Claim { name: format!("{namespace}/{claim}"), inner: inner.iter().collect() })
+            }
+            _ => Err(invalid("neither a directory nor a claim")),
+        }
+    }
+}
+
+impl fmt::Display for Exclusion {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Exclusion::Path(path) => write!(out, "{}", path.display()),
+            Exclusion::Claim { name, inner } if inner.as_os_str().is_empty() => write!(out, "{name}"),
+            Exclusion::Claim { name, inner } => write!(out, "{name}/{}", inner.display()),
+        }
+    }
 }
 
 /// For how many days, weeks and months the last backup stays. A period without a backup does not count.
@@ -228,6 +306,8 @@ fn parse(section: &Map<String, Value>) -> (Option<Backup>, Vec<(&'static str, In
         .value("schedule", |value| parse_schedule(text(value)?))
         .or_else(|| parse_schedule(DEFAULT_SCHEDULE).ok());
     let disks = parser.value("disks", mount_points).unwrap_or_default();
+    let exclude = parser.value("exclude", exclusions).unwrap_or_default();
+    let upload_limit = parser.value("upload_limit", |value| kib_per_second(text(value)?));
     let retention = Retention {
         days: parser.count("keep_daily", 7),
         weeks: parser.count("keep_weekly", 4),
@@ -235,7 +315,9 @@ fn parse(section: &Map<String, Value>) -> (Option<Backup>, Vec<(&'static str, In
     };
 
     let backup = match (to, password, schedule) {
-        (Some(to), Some(password), Some(schedule)) => Some(Backup { to, password, env, schedule, disks, retention }),
+        (Some(to), Some(password), Some(schedule)) => {
+            Some(Backup { to, password, env, schedule, disks, exclude, upload_limit, retention })
+        }
         _ => None,
     };
     (backup, parser.mistakes)
@@ -282,6 +364,37 @@ fn mount_points(value: &Value) -> Result<Vec<String>, Invalid> {
     match value {
         Value::Array(items) => items.iter().map(|item| disks::mount_point(text(item)?)).collect(),
         one => value::parts(text(one)?).iter().map(|part| disks::mount_point(part)).collect(),
+    }
+}
+
+/// A path may have spaces, so a single text is a single entry.
+fn exclusions(value: &Value) -> Result<Vec<Exclusion>, Invalid> {
+    match value {
+        Value::Array(items) => items.iter().map(|item| Exclusion::parse(text(item)?)).collect(),
+        Value::String(one) if one.contains(',') || one.contains(" /") => {
+            Err(Invalid::new("it may be one path or several", "write a list, such as [/mnt/films, default/metrics]"))
+        }
+        one => Ok(vec![Exclusion::parse(text(one)?)?]),
+    }
+}
+
+/// Parses a rate such as `20Mbit` or `2.5 MB/s`.
+fn kib_per_second(text: &str) -> Result<u64, Invalid> {
+    let invalid = |cause: &str| Invalid::new(cause, "write bits or bytes a second, such as 20Mbit or 2.5MB");
+    let rate = text.trim().trim_end_matches("/s");
+    let (amount, unit) = rate.split_at(rate.find(|it: char| !it.is_ascii_digit() && it != '.').unwrap_or(rate.len()));
+
+    // Only the case tells a `b` of bits from a `B` of bytes.
+    let unit = unit.trim_start();
+    let is_meant = |name: &str| name == unit || (name.len() == "kbit".len() && name.eq_ignore_ascii_case(unit));
+    let known = RATE_UNITS.iter().find(|(name, _)| is_meant(name));
+    let (Ok(amount), Some((_, bytes))) = (amount.parse::<f64>(), known) else {
+        return Err(invalid("not a number with a unit that tells bits from bytes"));
+    };
+
+    match (amount * *bytes as f64 / 1024.0) as u64 {
+        0 => Err(Invalid::new("less than 1KiB a second", "raise it, or remove the key for no limit")),
+        kib => Ok(kib.min(u32::MAX.into())),
     }
 }
 
@@ -363,6 +476,15 @@ mod tests {
             "env: {RESTIC_PASSWORD: secret}",
             "schedule: nightly",
             "disks: [/etc]",
+            "exclude: ['*.tmp']",
+            "exclude: [films]",
+            "exclude: [/]",
+            "exclude: [/data/../etc]",
+            "exclude: /data/a /data/b",
+            "upload_limit: 10",
+            "upload_limit: 10M",
+            "upload_limit: 10Mb",
+            "upload_limit: 0Mbit",
             "keep_monthly: 2y",
         ] {
             let stored = "roles: {capabilities: {backup: {to: /mnt/a, password: a}}}";
@@ -407,6 +529,19 @@ mod tests {
             let merged = shared.below(own.as_bytes()).unwrap();
             assert_eq!(settings(&merged).password, "b");
             assert!(NodeYaml::parse(&merged).config.alerts().url.is_some());
+        }
+    }
+
+    #[test]
+    fn exclusions_and_rates_are_normalised() {
+        let with = |line: &str| settings(format!("backup:\n  to: /mnt/a\n  password: a\n  {line}\n").as_bytes());
+
+        let exclude = with("exclude: [/mnt//old films/, default/db, default/db/./tmp/]").exclude;
+        let shown = Vec::from_iter(exclude.iter().map(ToString::to_string));
+        assert_eq!(shown, ["/mnt/old films", "default/db", "default/db/tmp"]);
+
+        for (rate, kib) in [("20Mbit", 2441), ("20 mbps", 2441), ("2.5 MB/s", 2441), ("1MiB", 1024), ("9kbit/s", 1)] {
+            assert_eq!(with(&format!("upload_limit: {rate}")).upload_limit, Some(kib), "{rate}");
         }
     }
 

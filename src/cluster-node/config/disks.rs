@@ -11,6 +11,8 @@ use crate::reader::{Field, Reader};
 
 /// The directories outside of `/var` that a machine keeps on its data partition.
 pub const KEPT_DIRECTORIES: [&str; 4] = ["/mnt", "/opt", "/srv", "/data"];
+/// These are kept too, but are no place for a disk.
+pub const KEPT_HOMES: [&str; 2] = ["/home", "/root"];
 /// A disk at or below one of these would hide the state of the node or of k3s.
 const RESERVED_DIRECTORIES: [&str; 4] = ["/var/lib/cluster-os", "/var/lib/rancher", "/var/lib/kubelet", "/var/lib/cni"];
 pub const LOCAL_PATH_DIRECTORY: &str = "/var/lib/rancher/k3s/storage";

@@ -118,7 +118,7 @@ fn invitation() -> base::Result<Zeroizing<Vec<u8>>> {
 fn consequences(paths: &Paths, rejoin: bool) -> String {
     let mut text = format!(
         "A reset wipes this node's identity, its SSH host key, and all else on its data partition.\n\
-         That includes your files in /root, {}.\n",
+         That includes your files in /root, /home, {}.\n",
         KEPT_DIRECTORIES.join(", ")
     );
 

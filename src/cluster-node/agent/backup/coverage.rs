@@ -20,29 +20,36 @@ const POD_VOLUMES: &str = "/volumes/kubernetes.io~";
 /// Mounts of these types hold no data that a backup would need.
 const DATALESS_TYPES: [&str; 7] = ["overlay", "nsfs", "squashfs", "iso9660", "proc", "sysfs", "devtmpfs"];
 
+/// The number of caches that the status lists.
+const MAX_CACHES: usize = 1000;
+
 /// The directories that a node saves, together with its mount table.
 pub(crate) struct Coverage<'a> {
     paths: &'a Paths,
     config: &'a Config,
     settings: &'a Backup,
     sources: Vec<Source>,
+    /// What is left out on purpose.
+    excluded: Vec<PathBuf>,
     table: Vec<Mount>,
 }
 
 impl<'a> Coverage<'a> {
     pub(crate) fn new(paths: &'a Paths, config: &'a Config, settings: &'a Backup) -> Coverage<'a> {
+        let table = mount_table::own();
         Coverage {
             paths,
             config,
             settings,
             sources: sources::files(paths, config, settings),
-            table: mount_table::own(),
+            excluded: sources::excluded(paths, config, settings, &table),
+            table,
         }
     }
 
     /// What a backup run has missed. `line` has the earlier runs of this node. `borders` are the directories that
-    /// restic has skipped because they belong to other file systems.
-    pub(super) fn omissions(&self, line: &Line, borders: &[PathBuf]) -> Omissions {
+    /// restic has skipped because they belong to other file systems, and `caches` those that it has emptied.
+    pub(super) fn omissions(&self, line: &Line, borders: &[PathBuf], caches: &[PathBuf]) -> Omissions {
         let mut left_out = BTreeSet::new();
         for border in borders {
             let mount = mount_table::at(&self.table, border);
@@ -51,13 +58,17 @@ impl<'a> Coverage<'a> {
             }
         }
         left_out.extend(self.disks());
-        left_out.extend(self.volumes_left_out().iter().map(|path| self.shown(path)));
+        let of_pods = self.volumes_left_out().into_iter().chain(self.files_left_out());
+        left_out.extend(of_pods.filter(|path| !self.is_excluded(path)).map(|path| self.shown(&path)));
+
+        let caches = BTreeSet::from_iter(caches.iter().map(|path| self.shown(path)));
 
         Omissions {
             left_out: left_out.into_iter().collect(),
             vanished: self.vanished(line),
             beside_the_backups: self.beside_the_backups(),
             downloads: self.downloads(),
+            caches: caches.into_iter().take(MAX_CACHES).collect(),
         }
     }
 
@@ -68,8 +79,17 @@ impl<'a> Coverage<'a> {
 
     /// `path` without the prefix of `--root`.
     fn shown(&self, path: &Path) -> String {
-        let root = self.paths.resolve(Path::new("/"));
-        Path::new("/").join(path.strip_prefix(root).unwrap_or(path)).to_string_lossy().into_owned()
+        backup::unrooted(self.paths, path).to_string_lossy().into_owned()
+    }
+
+    fn is_excluded(&self, path: &Path) -> bool {
+        self.excluded.iter().any(|excluded| path.starts_with(excluded))
+    }
+
+    /// The single files that pods write, and whose directories are not saved.
+    fn files_left_out(&self) -> impl Iterator<Item = PathBuf> {
+        let is_saved = |file: &Path| self.sources.iter().any(|it| sources::contains(&self.table, &it.path, file));
+        backup::host_paths(self.paths).into_iter().filter(move |path| path.is_file() && !is_saved(path))
     }
 
     /// The mount points of the disks that have unsaved files. The candidates are the disks of `disks:` and, on a
@@ -82,13 +102,13 @@ impl<'a> Coverage<'a> {
             self.table.iter().filter(move |mount| kept.iter().any(|it| Path::new(&mount.point).starts_with(it)));
         let mounted = mounted.filter(|mount| self.is_unsaved(mount)).map(|mount| PathBuf::from(&mount.point));
 
-        named.chain(mounted).filter(|point| self.has_other_files(point))
+        named.chain(mounted).filter(|point| !self.is_excluded(point) && self.has_other_files(point))
     }
 
     /// Whether the disk at `point` may have files outside the sources and the destination.
     fn has_other_files(&self, point: &Path) -> bool {
         let mut known = Vec::from_iter(self.sources.iter().map(|source| source.path.clone()));
-        known.extend(self.destination());
+        known.extend(self.excluded.iter().cloned());
         known.push(self.volume_directory());
         if known.iter().any(|path| path.as_path() == point) {
             return false;
@@ -147,8 +167,9 @@ impl<'a> Coverage<'a> {
         // A source that the owner has taken out of the settings does not count as vanished.
         let is_wanted = path.parent() == Some(&volumes)
             || volume::claim(source).is_some()
-            || self.sources.iter().any(|it| it.path == path);
-        is_wanted && !has_files(&path) && !namesakes.any(|it| has_files(&it.path))
+            || self.sources.iter().any(|it| it.path == path)
+            || backup::host_paths(self.paths).contains(&path);
+        is_wanted && !self.is_excluded(&path) && !has_files(&path) && !namesakes.any(|it| has_files(&it.path))
     }
 
     /// The staging directories in which unfinished restores have left files.
@@ -163,13 +184,6 @@ impl<'a> Coverage<'a> {
 
     fn volume_directory(&self) -> PathBuf {
         self.paths.resolve(Path::new(backup::volume_directory(self.config)))
-    }
-
-    fn destination(&self) -> Option<PathBuf> {
-        match &self.settings.to {
-            Destination::Directory(to) => Some(self.paths.resolve(Path::new(to))),
-            _ => None,
-        }
     }
 
     /// The names of the sources that are on the same file system as the backup directory.

@@ -15,7 +15,7 @@ use node::Paths;
 use node::files::{self, Location};
 use node::machine::config_state;
 use node::state::stored::K3S_SETUP;
-use node::state::{host_address, keyring, seeds};
+use node::state::{backup, host_address, keyring, seeds};
 use upkeep::backup::node_restore::{MANIFEST, Manifest};
 
 /// The path of k3s's list of registries, and its name in the backup.
@@ -50,6 +50,10 @@ pub(super) fn stage_settings(
 
     for (from, name) in k3s::REGISTRATION_FILES.into_iter().chain([REGISTRIES]) {
         copy_if_present(&paths.resolve(Path::new(from)), &directory.join(name))?;
+    }
+    let host_paths = Vec::from_iter(backup::host_paths(paths).iter().map(|path| backup::unrooted(paths, path)));
+    if !host_paths.is_empty() {
+        write(backup::HOST_PATHS_NAME, &serde_json::to_vec(&host_paths)?)?;
     }
     let json = Zeroizing::new(serde_json::to_vec(&manifest(paths, config, sources))?);
     write(MANIFEST, &json)

@@ -4,6 +4,7 @@ pub(crate) mod cancel;
 pub(crate) mod coverage;
 mod download;
 pub(crate) mod frozen;
+pub(crate) mod host_paths;
 mod housekeeping;
 mod lock;
 mod manifest;

@@ -1,5 +1,6 @@
 //! What the tables of mounts say about a directory.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -23,6 +24,46 @@ pub(super) fn of_containers() -> impl Iterator<Item = Mount> {
     let processes = files::entries("/proc").map(|entry| entry.path());
     let contained = processes.filter(|it| differs_from_own(it, "ns/mnt") && differs_from_own(it, "root"));
     contained.flat_map(|process| of(&process))
+}
+
+/// The mounts of the pods. Other runtimes on this host, such as Docker, give their containers cgroups with other names.
+pub(super) fn of_pods() -> Vec<Mount> {
+    let cgroups = |process: &Path| fs::read_to_string(process.join("cgroup")).unwrap_or_default();
+    let own = cgroups(Path::new(SELF));
+
+    let mut namespaces = BTreeSet::new();
+    let mut all = Vec::new();
+    for process in files::entries("/proc").map(|entry| entry.path()) {
+        let its = cgroups(&process);
+        let is_foreign = its != own && !its.contains("kubepods") && !its.contains("/k8s.io/");
+        if is_foreign || !differs_from_own(&process, "ns/mnt") || !differs_from_own(&process, "root") {
+            continue;
+        }
+        if namespaces.insert(fs::read_link(process.join("ns/mnt")).ok()) {
+            all.extend(of(&process));
+        }
+    }
+    all
+}
+
+/// Every path at which `table` shows the file `inner` of the file system `device`.
+pub(super) fn paths_to(table: &[Mount], device: &str, inner: &Path) -> Vec<PathBuf> {
+    let through = |mount: &Mount| {
+        let path = PathBuf::from_iter(Path::new(&mount.point).join(inner.strip_prefix(&mount.root).ok()?).components());
+        let is_on_top = mounts::covering(table, path.to_str()?)?.device == device;
+        is_on_top.then_some(path)
+    };
+    table.iter().filter(|mount| mount.device == device).filter_map(through).collect()
+}
+
+/// `path`, and the other paths of that file, which need not exist.
+pub(super) fn aliases(table: &[Mount], path: &Path) -> Vec<PathBuf> {
+    let existing = nearest(path);
+    let mut all = vec![path.to_owned()];
+    if let (Some(place), Ok(rest)) = (Place::of(table, existing), path.strip_prefix(existing)) {
+        all.extend(paths_to(table, &place.mount.device, &place.inner.join(rest)));
+    }
+    all
 }
 
 /// Whether the link `name` in the `/proc` directory of `process` leads to another inode than this process's link.

@@ -8,6 +8,7 @@ use log::{info, warn};
 
 use super::coverage::Coverage;
 use super::frozen::Obstacle;
+use super::host_paths;
 use super::housekeeping::Housekeeping;
 use super::lock::Lock;
 use super::mount_table;
@@ -53,6 +54,8 @@ struct Run<'a> {
     live: Vec<Live>,
     /// The directories that restic has skipped because they belong to other file systems.
     borders: Vec<PathBuf>,
+    /// The directories whose files restic has skipped because of a `CACHEDIR.TAG`.
+    caches: Vec<PathBuf>,
     failures: Vec<String>,
     is_full: bool,
 }
@@ -162,6 +165,7 @@ impl<'a> Run<'a> {
             replaced: Vec::new(),
             live: Vec::new(),
             borders: Vec::new(),
+            caches: Vec::new(),
             failures: Vec::new(),
             is_full: false,
         })
@@ -201,6 +205,7 @@ impl<'a> Run<'a> {
             self.failures.push(cause.to_string());
         }
 
+        host_paths::learn(self.paths, self.config);
         let etcd = sources::etcd(self.paths);
         let files = sources::files(self.paths, self.config, &self.settings.backup);
         for source in etcd.into_iter().chain(files) {
@@ -210,7 +215,7 @@ impl<'a> Run<'a> {
         }
 
         let coverage = Coverage::new(self.paths, self.config, &self.settings.backup);
-        self.state.omissions = coverage.omissions(&self.line(), &self.borders);
+        self.state.omissions = coverage.omissions(&self.line(), &self.borders, &self.caches);
         self.save_record()
     }
 
@@ -235,15 +240,16 @@ impl<'a> Run<'a> {
             return Ok(());
         }
 
-        let tree = Tree::of(&source.path);
+        let tree = Tree::saved(&source.path, &source.excluded);
         self.borders.extend(tree.borders);
+        self.caches.extend(tree.caches);
         // Without a record, a node that is lost during its first upload could not be restored at all.
         if tree.contents.bytes > LARGE_BYTES && self.line().snapshots.is_empty() {
             self.save_record()?;
         }
 
         let earlier = self.line().of_sources(|it| it.path == path && !source.is_staged());
-        let mut saver = Saver::new(&self.restic, self.lock, &earlier, &path, &name);
+        let mut saver = Saver::new(&self.restic, self.lock, &earlier, &path, &source.excluded, &name);
         let result = saver.save(&tree.contents);
         let Saver { rejected, obstacle, .. } = saver;
         if result.as_ref().is_ok_and(|copy| copy.kind.has_data()) {

@@ -1,10 +1,10 @@
 //! Saves one source of the owner's files, from a snapshot of its disk if it is in use.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use super::frozen::{self, Obstacle};
 use super::lock::Lock;
-use super::placement::{self, OF_RESTORES};
+use super::placement;
 use super::restic::{Error, Gap, Request, Restic};
 use super::tree::Tree;
 use node::clock;
@@ -30,6 +30,7 @@ pub(super) struct Saver<'a> {
     lock: &'a Lock,
     node_id: &'a str,
     path: &'a str,
+    excluded: &'a [PathBuf],
     name: &'a str,
     /// The last snapshot of the source that has all files.
     last: Option<&'a Snapshot>,
@@ -48,6 +49,7 @@ impl<'a> Saver<'a> {
         lock: &'a Lock,
         earlier: &Line<'a>,
         path: &'a str,
+        excluded: &'a [PathBuf],
         name: &'a str,
     ) -> Saver<'a> {
         let last = earlier.snapshots.iter().copied().rfind(|it| it.kind.has_data());
@@ -57,6 +59,7 @@ impl<'a> Saver<'a> {
             lock,
             node_id: earlier.node_id,
             path,
+            excluded,
             name,
             last,
             complete,
@@ -118,7 +121,8 @@ impl<'a> Saver<'a> {
         let path = Path::new(self.path);
         let mut made = None;
         let result = frozen::with(self.lock, path, || {
-            let copy = self.copy(self.complete, &Tree::of(path).contents, expected, Kind::Complete)?;
+            let copy =
+                self.copy(self.complete, &Tree::saved(path, self.excluded).contents, expected, Kind::Complete)?;
             made = Some(copy.clone());
             match copy.failure.clone() {
                 Some(error) => Err(error.into()),
@@ -146,11 +150,10 @@ impl<'a> Saver<'a> {
         kind_if_unchanged: Kind,
     ) -> Result<Attempt, Error> {
         let directory = Path::new(self.path);
-        let excluded = Vec::from_iter(OF_RESTORES.into_iter().filter(|name| directory.join(name).exists()));
         let tagged = if before.files == 0 { Kind::Empty } else { expected };
         let request = Request {
             path: self.path,
-            excluded: &excluded,
+            excluded: self.excluded,
             node_id: self.node_id,
             expected: tagged,
             further_tags: Vec::new(),
@@ -158,7 +161,7 @@ impl<'a> Saver<'a> {
         };
         let made = self.restic.backup(&request, &mut self.lock.step(format!("saving {}", self.name), before.bytes))?;
 
-        let observed = Kind::of(before, &Tree::of(directory).contents);
+        let observed = Kind::of(before, &Tree::saved(directory, self.excluded).contents);
         let (kind, failure) = match made.gap {
             Some(Gap::Unreadable(error)) => (Kind::Partial, Some(error)),
             Some(Gap::Vanished) if observed == Kind::Complete => (Kind::Live, None),

@@ -1,25 +1,27 @@
 //! Lists the directories that a node saves, and checks that their disks are mounted.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::{manifest, mount_table, placement};
+use super::{manifest, mount_table, placement, tree};
 use base::bail;
 use base::logging::reason;
-use config::backup::{Backup, Destination};
-use config::disks::KEPT_DIRECTORIES;
+use base::mounts::Mount;
+use config::backup::{Backup, Destination, Exclusion};
+use config::disks::{KEPT_DIRECTORIES, KEPT_HOMES, LOCAL_PATH_DIRECTORY};
 use config::{Config, Platform};
 use node::Paths;
 use node::machine::appliance_status;
 use node::state::backup::{self, KEPT};
 use upkeep::backup::copy::{ETCD, SETTINGS};
-
-/// The disks below this directory are saved only if `backup.disks` names them.
-const FURTHER_DISKS: &str = "/mnt";
+use upkeep::backup::{host_path, volume};
 
 /// One directory that becomes a snapshot.
 pub(crate) struct Source {
     pub path: PathBuf,
+    /// What is left out of it, relative to `path`.
+    pub excluded: Vec<PathBuf>,
     origin: Origin,
 }
 
@@ -40,73 +42,126 @@ pub(crate) fn all(paths: &Paths, config: &Config, backup: &Backup) -> Vec<Source
 }
 
 pub(super) fn settings(paths: &Paths) -> Source {
-    Source { path: paths.resolve(Path::new(SETTINGS)), origin: Origin::Settings }
+    Source { path: paths.resolve(Path::new(SETTINGS)), excluded: Vec::new(), origin: Origin::Settings }
 }
 
 /// `None` unless this node is a server.
 pub(super) fn etcd(paths: &Paths) -> Option<Source> {
-    k3s::etcd::is_saved(paths).then(|| Source { path: paths.resolve(Path::new(ETCD)), origin: Origin::Etcd })
+    k3s::etcd::is_saved(paths).then(|| Source {
+        path: paths.resolve(Path::new(ETCD)),
+        excluded: Vec::new(),
+        origin: Origin::Etcd,
+    })
 }
 
 /// The sources with the owner's files.
 pub(super) fn files(paths: &Paths, config: &Config, settings: &Backup) -> Vec<Source> {
+    let table = mount_table::own();
     let kept = paths.resolve(Path::new(KEPT));
-    let has_kept = kept.is_dir();
 
     let mut all = backup::volumes(paths, config);
-    if has_kept {
+    if kept.is_dir() {
         all.push(kept);
     }
-    all.extend(settings.disks.iter().map(|point| paths.resolve(Path::new(point))));
-    all.extend(kept_disks(paths, config, settings));
+    // In a container, a kept directory may be a link into `KEPT`.
+    let is_kept_link = |path: &PathBuf| path.is_symlink() && kept_directories(paths).contains(path);
+    all.extend(settings.disks.iter().map(|path| paths.resolve(Path::new(path))).filter(|path| !is_kept_link(path)));
+    all.extend(disks(paths, config, settings, &table));
+    for directory in host_directories(paths, settings) {
+        if !all.iter().any(|source| contains(&table, source, &directory)) {
+            all.push(directory);
+        }
+    }
 
+    let excluded = excluded(paths, config, settings, &table);
     let mut sources: Vec<Source> = Vec::new();
     for path in all {
-        if sources.iter().all(|known| known.path != path) {
-            sources.push(Source { path, origin: Origin::Files });
+        // restic leaves out even the directory that it is given, if the parent is a cache.
+        let is_left_out = excluded.iter().any(|it| path.starts_with(it)) || path.parent().is_some_and(tree::is_cache);
+        if !is_left_out && sources.iter().all(|known| known.path != path) {
+            sources.push(Source { excluded: within(&path, &excluded), path, origin: Origin::Files });
         }
     }
     sources
 }
 
-/// The directories that a machine keeps across upgrades, such as `/data`. Empty unless this node is a machine.
+/// The paths that `backup.exclude` names, and the destination, each with its aliases.
+pub(super) fn excluded(paths: &Paths, config: &Config, settings: &Backup, table: &[Mount]) -> Vec<PathBuf> {
+    let mut named = Vec::from_iter(destination(paths, settings));
+    for exclusion in &settings.exclude {
+        match exclusion {
+            Exclusion::Path(path) => named.push(paths.resolve(path)),
+            Exclusion::Claim { name, inner } => {
+                let mut volumes = backup::volumes(paths, config);
+                volumes.retain(|path| volume::claim(&path.to_string_lossy()).as_ref() == Some(name));
+                named.extend(volumes.iter().map(|path| path.join(inner)));
+            }
+        }
+    }
+    named.iter().flat_map(|path| mount_table::aliases(table, path)).collect()
+}
+
+/// The `excluded` paths below `directory`, relative to it.
+pub(super) fn within(directory: &Path, excluded: &[PathBuf]) -> Vec<PathBuf> {
+    let inner = excluded.iter().filter_map(|path| path.strip_prefix(directory).ok());
+    let inner = BTreeSet::from_iter(inner.filter(|path| !path.as_os_str().is_empty()));
+    inner.into_iter().map(Path::to_owned).collect()
+}
+
+pub(super) fn destination(paths: &Paths, settings: &Backup) -> Option<PathBuf> {
+    match &settings.to {
+        Destination::Directory(to) => Some(paths.resolve(Path::new(to))),
+        _ => None,
+    }
+}
+
+/// Whether a backup of `source` has `path`. restic stays within one file system.
+pub(super) fn contains(table: &[Mount], source: &Path, path: &Path) -> bool {
+    mount_table::device(source) == mount_table::device(path)
+        && mount_table::aliases(table, path).iter().any(|alias| alias.starts_with(source))
+}
+
+/// The directories that pods write, each before those within it. A single file is saved with its directory, unless
+/// that belongs to the system.
+fn host_directories(paths: &Paths, settings: &Backup) -> BTreeSet<PathBuf> {
+    let mut all = BTreeSet::new();
+    for mut path in backup::host_paths(paths).into_iter().filter(|path| path.exists() && !path.is_symlink()) {
+        let is_excluded = |it: &Exclusion| matches!(it, Exclusion::Path(named) if paths.resolve(named) == path);
+        if path.is_file() && !settings.exclude.iter().any(is_excluded) {
+            path.pop();
+        }
+        if path.is_dir() && !host_path::is_of_system(&backup::unrooted(paths, &path)) {
+            all.insert(path);
+        }
+    }
+    all
+}
+
+/// The directories that are stored in [`KEPT`], such as `/data`. Empty on a node without it.
 pub(super) fn kept_directories(paths: &Paths) -> Vec<PathBuf> {
-    let is_machine = paths.resolve(Path::new(KEPT)).is_dir();
-    if !is_machine {
+    if !paths.resolve(Path::new(KEPT)).is_dir() {
         return Vec::new();
     }
 
-    let all = KEPT_DIRECTORIES.into_iter().chain(["/root"]);
+    let all = KEPT_DIRECTORIES.into_iter().chain(KEPT_HOMES);
     all.map(|directory| paths.resolve(Path::new(directory))).collect()
 }
 
-/// The disks that are mounted on or below one of the [`kept_directories`], except for those below [`FURTHER_DISKS`].
-fn kept_disks(paths: &Paths, config: &Config, settings: &Backup) -> Vec<PathBuf> {
+/// The disks of `disks:`, and what the owner has mounted on one of the [`kept_directories`]. The disk of the destination
+/// is left out, and so is that of the volumes, because each volume is a source of its own.
+fn disks(paths: &Paths, config: &Config, settings: &Backup, table: &[Mount]) -> Vec<PathBuf> {
     let resolved = |path: &str| paths.resolve(Path::new(path));
-    let kept = kept_directories(paths);
 
-    let table = mount_table::own();
-    let further_disks = resolved(FURTHER_DISKS);
-
-    let mut points = Vec::new();
-    for point in config.disks.keys().map(|point| resolved(point)) {
-        let is_below_kept = kept.iter().any(|directory| point.starts_with(directory) && *directory != further_disks);
-        if is_below_kept || kept.contains(&point) {
-            points.push(point);
-        }
-    }
-    for directory in kept {
-        let is_mount_point = mount_table::at(&table, &directory).is_some();
-        if is_mount_point && mount_table::device(&directory) != mount_table::device(&resolved(KEPT)) {
+    let mut points = Vec::from_iter(config.disks.keys().map(|point| resolved(point)));
+    for directory in kept_directories(paths) {
+        if mount_table::at(table, &directory).is_some() && !contains(table, &resolved(KEPT), &directory) {
             points.push(directory);
         }
     }
 
-    // The directory of the volumes is left out, because each volume is a source of its own.
-    let volumes = resolved(backup::volume_directory(config));
-    points.retain(|point| *point != volumes);
-    if let Destination::Directory(to) = &settings.to {
-        let destination = resolved(to);
+    let of_volumes = [backup::volume_directory(config), LOCAL_PATH_DIRECTORY].map(resolved);
+    points.retain(|point| !of_volumes.contains(point));
+    if let Some(destination) = destination(paths, settings) {
         points.retain(|point| !destination.starts_with(point));
     }
     points

@@ -1,9 +1,10 @@
 //! Walks a directory without leaving its file system, as restic does.
 
 use std::collections::HashSet;
-use std::fs::{self, Metadata};
+use std::ffi::OsStr;
+use std::fs::{self, File, Metadata};
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::io;
+use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
@@ -15,6 +16,19 @@ use upkeep::backup::copy::Contents;
 /// The unit of `st_blocks`.
 pub(super) const BLOCK_BYTES: u64 = 512;
 
+/// The file that marks a directory as a cache, if it begins with [`CACHE_SIGNATURE`].
+const CACHE_TAG: &str = "CACHEDIR.TAG";
+const CACHE_SIGNATURE: &[u8; 43] = b"Signature: 8a477f597d28d172789f06886806bc55";
+
+/// Whether restic's `--exclude-caches` leaves out the entries of `directory`, except for the tag.
+pub(super) fn is_cache(directory: &Path) -> bool {
+    let tag = directory.join(CACHE_TAG);
+    let mut start = [0; CACHE_SIGNATURE.len()];
+    tag.is_file()
+        && File::open(tag).and_then(|mut file| file.read_exact(&mut start)).is_ok()
+        && start == *CACHE_SIGNATURE
+}
+
 /// What a walk has found.
 #[derive(Default)]
 pub(super) struct Tree {
@@ -23,21 +37,46 @@ pub(super) struct Tree {
     pub disk_bytes: u64,
     /// The directories in it that belong to other file systems, such as mounts and subvolumes.
     pub borders: Vec<PathBuf>,
+    /// The directories in it that are saved without their files, because of their [`CACHE_TAG`].
+    pub caches: Vec<PathBuf>,
     /// The inodes with several hard links that were counted already.
     linked: HashSet<u64>,
+}
+
+/// What a walk leaves out.
+struct Rules<'a> {
+    excluded: &'a [PathBuf],
+    skips_caches: bool,
 }
 
 impl Tree {
     /// Walks `top`, except for the directories of restores in it.
     pub(super) fn of(top: &Path) -> Tree {
+        Tree::walk(top, &Rules { excluded: &[], skips_caches: false })
+    }
+
+    /// Walks what a backup of `top` has. `excluded` is relative to `top`.
+    pub(super) fn saved(top: &Path, excluded: &[PathBuf]) -> Tree {
+        Tree::walk(top, &Rules { excluded, skips_caches: true })
+    }
+
+    fn walk(top: &Path, rules: &Rules) -> Tree {
         let mut tree = Tree::default();
         let Ok(found) = top.symlink_metadata() else { return tree };
-        tree.add(&found);
+        let device = found.dev();
 
-        let mut pending = vec![top.to_owned()];
-        while let Some(directory) = pending.pop() {
+        let mut pending = vec![(top.to_owned(), found)];
+        while let Some((directory, found)) = pending.pop() {
+            // The times of a cache change with its entries, so only its tag counts.
+            if rules.skips_caches && is_cache(&directory) {
+                directory.join(CACHE_TAG).symlink_metadata().iter().for_each(|tag| tree.add(tag));
+                tree.caches.push(directory);
+                continue;
+            }
+
+            tree.add(&found);
             // A part that cannot be walked counts as a file that has changed.
-            if tree.read(&directory, top, found.dev(), &mut pending).is_err() {
+            if tree.read(&directory, top, device, rules, &mut pending).is_err() {
                 tree.contents.files += 1;
                 // The uptime differs at each walk, and so the digest does too.
                 tree.contents.digest ^= clock::clocks().boot().millis();
@@ -46,21 +85,34 @@ impl Tree {
         tree
     }
 
-    fn read(&mut self, directory: &Path, top: &Path, device: u64, pending: &mut Vec<PathBuf>) -> io::Result<()> {
+    /// Adds the files of `directory`, and appends its directories to `pending`.
+    fn read(
+        &mut self,
+        directory: &Path,
+        top: &Path,
+        device: u64,
+        rules: &Rules,
+        pending: &mut Vec<(PathBuf, Metadata)>,
+    ) -> io::Result<()> {
+        let inner = directory.strip_prefix(top).unwrap_or(directory);
+        let excluded_here = rules.excluded.iter().filter(|path| path.parent() == Some(inner));
+        let mut skipped = Vec::from_iter(excluded_here.filter_map(|path| path.file_name()));
+        if directory == top {
+            skipped.extend(OF_RESTORES.map(OsStr::new));
+        }
+
         for entry in fs::read_dir(directory)? {
             let entry = entry?;
-            if directory == top && OF_RESTORES.iter().any(|name| entry.file_name() == *name) {
+            if skipped.contains(&entry.file_name().as_os_str()) {
                 continue;
             }
 
             let found = entry.metadata()?;
-            if found.dev() == device {
-                self.add(&found);
-                if found.is_dir() {
-                    pending.push(entry.path());
-                }
-            } else if found.is_dir() {
-                self.borders.push(entry.path());
+            match (found.dev() == device, found.is_dir()) {
+                (true, true) => pending.push((entry.path(), found)),
+                (true, false) => self.add(&found),
+                (false, true) => self.borders.push(entry.path()),
+                (false, false) => {}
             }
         }
         Ok(())

@@ -205,10 +205,14 @@ pub(super) enum Command {
     ///
     /// `backup.to` and `backup.password` turn nightly backups on. `now` makes one at once, and exits with 1 if a source
     /// was not saved, or if the check of the repository has failed. `list` asks the repository, and `status` does not.
+    /// `restic` runs restic with the given arguments on this node's repository.
     Backup {
         /// What to do.
         #[arg(default_value = "status")]
         action: BackupAction,
+        /// For `restic`, such as `snapshots`.
+        #[arg(trailing_var_arg = true, value_name = "ARGUMENT")]
+        arguments: Vec<OsString>,
         /// List the backups of this node: a name, an id, or NAME/ID.
         #[arg(long, value_name = "NODE")]
         from: Option<String>,
@@ -470,6 +474,7 @@ pub(super) enum BackupAction {
     Now,
     List,
     Status,
+    Restic,
     // The agent's child: it makes a backup if one is due, or goes on with a restore.
     #[value(hide = true)]
     Scheduled,

@@ -1,5 +1,7 @@
 //! `node-agent backup`.
 
+use std::ffi::OsString;
+
 use serde_json::json;
 
 use super::arguments::BackupAction as Action;
@@ -7,7 +9,7 @@ use super::remove;
 use crate::backup::coverage::Coverage;
 use crate::backup::repository::{ID_CHARS, Repository};
 use crate::backup::restic::Restic;
-use crate::backup::{Lock, described, frozen, node_restore, run, sources, task};
+use crate::backup::{Lock, described, frozen, host_paths, node_restore, run, sources, task};
 use base::UnixTime;
 use base::text::printable;
 use config::Config;
@@ -21,13 +23,22 @@ use upkeep::backup::at::ID_DIGITS;
 use upkeep::backup::copy::Snapshot;
 use upkeep::backup::{date, volume};
 
-pub(super) fn command(host: &Host, action: Action, from: Option<&str>, json: bool) -> Result<(), Failure> {
+pub(super) fn command(
+    host: &Host,
+    action: Action,
+    arguments: &[OsString],
+    from: Option<&str>,
+    json: bool,
+) -> Result<(), Failure> {
     let paths = &host.paths;
     let config = host.config()?;
     let verb = if action == Action::List { "list the backups" } else { "back up" };
     let failed = |cause: base::Error| failure(verb, &cause);
 
     match action {
+        _ if action != Action::Restic && !arguments.is_empty() => {
+            Err(Failure::usage("unable to use further arguments: only 'restic' takes any; leave them out".to_owned()))
+        }
         Action::List => {
             let all = snapshots(paths, config, from).map_err(failed)?;
             if json { print_json(&json!({"version": 1, "backups": all})) } else { print_text(&listed(&all)) }
@@ -40,6 +51,11 @@ pub(super) fn command(host: &Host, action: Action, from: Option<&str>, json: boo
         _ if json => {
             let text = "unable to use --json: only 'list' and 'status' print a document; leave it out".to_owned();
             Err(Failure::usage(text))
+        }
+        Action::Restic => {
+            let failed = |cause: base::Error| failure("run restic", &cause);
+            let settings = required(Settings::of(paths, config)).map_err(failed)?;
+            Err(failed(Restic::new(paths, &settings, None).map_err(failed)?.exec(arguments).into()))
         }
         Action::Scheduled if unfinished(paths).is_none() && config.backup() == Ok(None) => Ok(()),
         Action::Scheduled if unfinished(paths).is_some() => {
@@ -95,6 +111,7 @@ fn row(it: &Snapshot) -> [String; 6] {
 
 /// Prints the status from what this node has stored, without asking the backup server.
 fn status(paths: &Paths, config: &Config, json: bool) -> Result<(), Failure> {
+    host_paths::note_running(paths);
     let findings = backup::findings(paths, Some(config));
     let warnings = findings.iter().map(|finding| ("warning", finding.to_string()));
     let Ok(Some(settings)) = Settings::of(paths, config) else {
@@ -115,6 +132,8 @@ fn status(paths: &Paths, config: &Config, json: bool) -> Result<(), Failure> {
     let saved = sources::all(paths, config, &settings.backup);
     let source_names = Vec::from_iter(saved.iter().map(|source| volume::name(&source.path.to_string_lossy())));
     let left_out = Coverage::new(paths, config, &settings.backup).disks();
+    let excluded = Vec::from_iter(settings.backup.exclude.iter().map(ToString::to_string));
+    let caches = &state.omissions.caches;
     let ssh_key = Restic::new(paths, &settings, None).ok().and_then(|restic| restic.public_key());
     let restore = RESTORE.intact(paths);
 
@@ -124,7 +143,7 @@ fn status(paths: &Paths, config: &Config, json: bool) -> Result<(), Failure> {
         return print_json(&json!({
             "version": 1, "repository": state.repository, "succeeded": succeeded, "checked": checked,
             "due": due, "progress": progress, "sources": source_names, "left_out": left_out, "ssh_key": ssh_key,
-            "restore": restore, "findings": findings,
+            "excluded": excluded, "caches": caches, "restore": restore, "findings": findings,
         }));
     }
 
@@ -143,6 +162,8 @@ fn status(paths: &Paths, config: &Config, json: bool) -> Result<(), Failure> {
     }
     rows.extend(source_names.into_iter().map(|name| ("saves", name)));
     rows.extend(left_out.into_iter().map(|point| ("leaves out", format!("{point}; add it to backup.disks"))));
+    rows.extend(excluded.iter().map(|name| ("leaves out", format!("{name}, by backup.exclude"))));
+    rows.extend(caches.iter().map(|path| ("leaves out", format!("{path}, by its CACHEDIR.TAG"))));
     rows.extend(ssh_key.map(|key| ("SSH key", key)));
     let to_keep = format!("backup.to, backup.password, backup.env and the name {}, off site", settings.node);
     rows.push(("keep", to_keep));

@@ -30,6 +30,11 @@ const SYSTEM_PATHS: &[&str] = &[
     "/usr/share/zoneinfo",
 ];
 
+/// Whether no pod stores data at this path of a host.
+pub fn is_system_path(path: &Path) -> bool {
+    SYSTEM_PATHS.iter().any(|system| path.starts_with(system))
+}
+
 /// The label that k3s gives the members of etcd.
 pub(crate) const ETCD_LABEL: &str = "node-role.kubernetes.io/etcd";
 /// The types of volume that kubelet fills anew for each pod.
@@ -500,10 +505,14 @@ impl Pod {
 
     /// A host path in which the pod can store data, if it mounts one.
     pub(crate) fn writable_host_path(&self) -> Option<&str> {
-        let is_system = |path: &str| SYSTEM_PATHS.iter().any(|system| Path::new(path).starts_with(system));
-        self.spec.volumes.iter().find_map(|volume| {
+        self.writable_host_paths().next()
+    }
+
+    /// The host paths in which the pod can store data.
+    pub fn writable_host_paths(&self) -> impl Iterator<Item = &str> {
+        self.spec.volumes.iter().filter_map(|volume| {
             let source = volume.host_path.as_ref()?;
-            let can_hold_data = source.kind != "Socket" && !is_system(&source.path);
+            let can_hold_data = source.kind != "Socket" && !is_system_path(Path::new(&source.path));
             (can_hold_data && self.may_write(volume)).then_some(source.path.as_str())
         })
     }

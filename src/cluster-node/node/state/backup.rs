@@ -1,5 +1,6 @@
 //! The settings, the state and the lock of this node's backups, and the directories of its volumes.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
@@ -10,14 +11,14 @@ use crate::machine::shared_config;
 use crate::{Paths, clock, lock};
 use base::bail;
 use config::backup::Backup;
-use config::disks::LOCAL_PATH_DIRECTORY;
+use config::disks::{KEPT_DIRECTORIES, KEPT_HOMES, LOCAL_PATH_DIRECTORY};
 use config::url::redacted;
 use config::{Config, Mistake, NodeYaml, joined, placeholders};
 use findings::{Finding, Kind, Severity};
 use upkeep::backup::state::{self, State, Timetable};
-use upkeep::backup::volume;
+use upkeep::backup::{host_path, volume};
 
-/// Where a machine's data partition has `/mnt`, `/opt`, `/srv`, `/data` and `/root`.
+/// Where a machine's data partition, or the volume of a container with k3s, has `/data` and the like.
 pub const KEPT: &str = "/var/kept";
 /// The remedy for a repository that has the password of the template.
 pub const CHANGE_OF_PASSWORD: &str = "change that from YOUR PASSWORD with 'restic --repo PLACE/NAME key passwd', where \
@@ -26,6 +27,11 @@ pub const CHANGE_OF_PASSWORD: &str = "change that from YOUR PASSWORD with 'resti
 /// The results of the runs.
 pub const FILE: JsonFile<State> =
     JsonFile::new(|paths| paths.state("backup.json"), "the age of the last backup is unknown").secret();
+/// The name of [`HOST_PATHS`], also among the saved settings.
+pub const HOST_PATHS_NAME: &str = "host-paths.json";
+/// The paths of this host that pods have mounted writable.
+pub const HOST_PATHS: JsonFile<BTreeSet<String>> =
+    JsonFile::new(|paths| paths.state(HOST_PATHS_NAME), "a hostPath is not saved until its pod runs again");
 /// What the present run does. It is valid only while [`is_running`].
 pub const PROGRESS: JsonFile<Progress> = JsonFile::volatile(|paths| paths.runtime("backup-progress.json"));
 
@@ -140,9 +146,66 @@ pub fn volumes(paths: &Paths, config: &Config) -> Vec<PathBuf> {
     let directories = [volume_directory(config), LOCAL_PATH_DIRECTORY].map(|it| paths.resolve(Path::new(it)));
 
     let mut all = Vec::from_iter(directories.iter().flat_map(files::entries).filter(is_volume).map(|it| it.path()));
+    let is_claim = |path: &PathBuf| volume::claim(&path.to_string_lossy()).is_some() && path.is_dir();
+    let is_known = |path: &PathBuf| all.iter().any(|known| known.file_name() == path.file_name());
+    let elsewhere = Vec::from_iter(host_paths(paths).into_iter().filter(|path| is_claim(path) && !is_known(path)));
+    all.extend(elsewhere);
+
     all.sort();
     all.dedup();
     all
+}
+
+/// The paths of [`HOST_PATHS`], and those of this node's predecessor, in order. They need not exist.
+pub fn host_paths(paths: &Paths) -> Vec<PathBuf> {
+    let mut all = HOST_PATHS.intact(paths).unwrap_or_default();
+    if let Ok(Some(saved)) = files::read_bytes(&node_restore::saved(paths, HOST_PATHS_NAME)) {
+        all.extend(serde_json::from_slice::<Vec<String>>(&saved).unwrap_or_default());
+    }
+    all.iter().map(|path| paths.resolve(Path::new(path))).collect()
+}
+
+/// `path` without the prefix of `--root`.
+pub fn unrooted(paths: &Paths, path: &Path) -> PathBuf {
+    Path::new("/").join(path.strip_prefix(paths.resolve(Path::new("/"))).unwrap_or(path))
+}
+
+/// The names of the volumes, and of the other places that have files of the owner.
+fn places_with_data(paths: &Paths, config: &Config) -> Vec<String> {
+    let volumes = volumes(paths, config);
+    let mut names = Vec::from_iter(volumes.iter().map(|it| volume::name(&it.to_string_lossy())));
+
+    let mut places = Vec::from_iter(config.disks.keys().map(|point| paths.resolve(Path::new(point))));
+    if paths.resolve(Path::new(KEPT)).is_dir() {
+        places.extend(KEPT_DIRECTORIES.into_iter().chain(KEPT_HOMES).map(|it| paths.resolve(Path::new(it))));
+    }
+    places.extend(host_paths(paths).iter().map(|path| {
+        // A machine has each kept directory at two paths.
+        let shown = unrooted(paths, path);
+        paths.resolve(&Path::new("/").join(shown.strip_prefix(KEPT).unwrap_or(&shown)))
+    }));
+
+    let mut covered = volumes;
+    for place in places {
+        if has_data(paths, &place, &covered) {
+            names.push(unrooted(paths, &place).to_string_lossy().into_owned());
+            covered.push(place);
+        }
+    }
+    names
+}
+
+/// Whether `path` is or has a file of the owner outside the `covered` directories. The hidden files of root's home are
+/// the shell's and SSH's.
+fn has_data(paths: &Paths, path: &Path, covered: &[PathBuf]) -> bool {
+    let shown = unrooted(paths, path);
+    let is_other = covered.iter().any(|directory| path.starts_with(directory)) || host_path::is_of_system(&shown);
+    if is_other || shown.as_os_str().as_encoded_bytes().starts_with(b"/root/.") {
+        return false;
+    }
+
+    let is_data = |entry: std::fs::DirEntry| !entry.path().is_symlink() && has_data(paths, &entry.path(), covered);
+    path.is_file() || files::entries(path).any(is_data)
 }
 
 fn is_volume(entry: &std::fs::DirEntry) -> bool {
@@ -182,10 +245,7 @@ pub fn findings(paths: &Paths, config: Option<&Config>) -> Vec<Finding> {
             }
             all
         }
-        Ok(None) => {
-            let names = Vec::from_iter(volumes(paths, config).iter().map(|it| volume::name(&it.to_string_lossy())));
-            Vec::from_iter(state::unsaved(&names, volume_directory(config), paths.platform()))
-        }
+        Ok(None) => Vec::from_iter(state::unsaved(&places_with_data(paths, config), paths.platform())),
         Err(cause) => vec![Finding::from_message(
             Severity::Warning,
             Kind::Backup,

@@ -81,6 +81,7 @@ pub fn findings(paths: &Paths) -> Vec<Finding> {
         advertised_name::FILE.finding(paths),
         alert_urls::FILE.finding(paths),
         backup::FILE.finding(paths),
+        backup::HOST_PATHS.finding(paths),
         boots::FILE.finding(paths),
         node_restore::FILE.finding(paths),
         local_node::ADDRESS_FILE.finding(paths),

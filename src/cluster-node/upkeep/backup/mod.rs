@@ -7,6 +7,7 @@
 pub mod at;
 pub mod copy;
 pub mod date;
+pub mod host_path;
 mod kind;
 pub mod line;
 pub mod listing;

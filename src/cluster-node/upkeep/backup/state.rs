@@ -165,6 +165,8 @@ pub struct Omissions {
     pub beside_the_backups: Vec<String>,
     /// The directories with the downloads of restores that have not ended.
     pub downloads: Vec<String>,
+    /// The directories that have a `CACHEDIR.TAG`.
+    pub caches: Vec<String>,
 }
 
 impl Omissions {
@@ -177,8 +179,7 @@ impl Omissions {
 
         if !self.left_out.is_empty() {
             let text = format!("no backup has {}", listed(&self.left_out));
-            let remedy = "add a disk to backup.disks; for volumes in another directory, give this node the servers' \
-                          k3s.server.default-local-storage-path; save a network volume in another way";
+            let remedy = "add it to backup.disks, or save it in another way and add it to backup.exclude";
             all.push(event("left-out", &self.left_out, text, remedy));
         }
 
@@ -417,17 +418,20 @@ fn listed(names: &[String]) -> String {
     }
 }
 
-/// The finding of a node on which backups are not configured, given the names of its volumes in `directory`. It alerts
-/// only once, because the owner may save the volumes in another way.
-pub fn unsaved(volumes: &[String], directory: &str, platform: Platform) -> Option<Finding> {
-    if volumes.is_empty() {
+/// The finding of a node on which backups are not configured, given the names of what has data. It alerts only once,
+/// because the owner may save that in another way.
+pub fn unsaved(names: &[String], platform: Platform) -> Option<Finding> {
+    if names.is_empty() {
         return None;
     }
 
-    let text = format!("this node makes no backup of its volumes ({})", listed(volumes));
+    let what = if names.iter().any(|name| name.starts_with('/')) { "data" } else { "volumes" };
+    let text = format!("this node makes no backup of its {what} ({})", listed(names));
     let remedy = match platform {
-        Platform::Machine => "set backup.to and backup.password in cluster.yaml or node.yaml".to_owned(),
-        Platform::Container => format!("have the host save {directory}, /etc/cluster-os and /var/lib/cluster-os"),
+        Platform::Machine => "set backup.to and backup.password in cluster.yaml or node.yaml",
+        Platform::Container => {
+            "have the host save that and /var/lib, or set backup.to and backup.password in node.yaml"
+        }
     };
     Some(Finding::event(Kind::Backup, "none", text, remedy))
 }

@@ -49,7 +49,7 @@ pub fn warning(pod: &str, path: &str) -> Finding {
     let key = key_of(format!("the-pod {pod} writes-to {path}, which-is-in-memory-and-is-lost-at-a-reboot"));
     let message = printable(&format!(
         "the pod {pod} writes to {path}, which is in memory, and is lost at a reboot; choose a hostPath in /mnt, /opt, \
-         /srv, /data or /var"
+         /srv, /data, /home or /var"
     ));
     Finding::from_message(Severity::Warning, Kind::PodFiles, key, message)
 }

@@ -14,13 +14,13 @@ use nix::mount::{MsFlags, mount};
 
 use base::logging::reason;
 use base::mounts::{self, Mount};
-use config::disks::{KEPT_DIRECTORIES, mount_point};
+use config::disks::{KEPT_DIRECTORIES, KEPT_HOMES, mount_point};
 use findings::{Finding, Kind, Severity};
 use node::files;
 
 /// The path of the kept directories on the data partition.
 const KEPT: &str = "/var/kept";
-/// Root's home is kept too, but is no place for a disk.
+/// Root's home.
 const HOME: &str = "/root";
 /// The source of a guard in the mount table. It is in `/dev` because PID 1 unmounts only such sources at shutdown, and
 /// a guard that stayed would keep the file system below it busy.
@@ -67,7 +67,7 @@ pub fn bind_kept_directories() -> Vec<Finding> {
 
     let mut unbound = Vec::new();
     let mut errors = Vec::new();
-    for directory in KEPT_DIRECTORIES.into_iter().chain([HOME]) {
+    for directory in KEPT_DIRECTORIES.into_iter().chain(KEPT_HOMES) {
         // A boot that has crashed may have mounted some.
         let is_mounted = mounted.iter().any(|mount| mount.point == directory);
         if !is_mounted && let Err(error) = bind_kept(directory) {

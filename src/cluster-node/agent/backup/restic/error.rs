@@ -1,6 +1,7 @@
 //! Why a command of restic has failed.
 
 use std::fmt;
+use std::path::PathBuf;
 
 use node::state::backup::CHANGE_OF_PASSWORD;
 
@@ -21,6 +22,8 @@ pub(crate) enum Error {
     /// The server cannot be reached, for this cause.
     Absent(String),
     RefusedLogin,
+    /// The server of SFTP has another host key than the one in this file.
+    OtherHostKey(PathBuf),
     FullServer,
     FullDisk,
     /// restic's cache has failed, for example on a full disk. The cache is removed, and the next commands run without
@@ -56,6 +59,11 @@ impl fmt::Display for Error {
             Error::Silent => write!(out, "the server of backup.to cannot be used: it does not answer"),
             Error::Absent(cause) => write!(out, "the server of backup.to cannot be used: {cause}"),
             Error::RefusedLogin => write!(out, "the server of backup.to refuses its user and password; correct them"),
+            Error::OtherHostKey(file) => write!(
+                out,
+                "the server of backup.to has another SSH host key than before; if you have reinstalled it, type: rm {}",
+                file.display()
+            ),
             Error::FullServer => write!(out, "the server of backup.to is full"),
             Error::FullDisk => write!(out, "the disk to which restic writes is full"),
             Error::Cache => write!(out, "the cache of restic cannot be used"),

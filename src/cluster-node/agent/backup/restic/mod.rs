@@ -8,7 +8,7 @@ mod stderr;
 use std::ffi::OsStr;
 use std::fs::{self, DirBuilder};
 use std::os::unix::fs::DirBuilderExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
 use std::time::Instant;
@@ -17,6 +17,7 @@ use log::warn;
 use serde::Deserialize;
 
 use super::lock::Lock;
+use super::placement::OF_RESTORES;
 use base::logging::reason;
 use base::text::number;
 use config::backup::Destination;
@@ -55,8 +56,8 @@ struct Report {
 /// What [`Restic::backup`] saves.
 pub(super) struct Request<'a> {
     pub path: &'a str,
-    /// The names in that directory that are left out.
-    pub excluded: &'a [&'a str],
+    /// What is left out, relative to that directory.
+    pub excluded: &'a [PathBuf],
     pub node_id: &'a str,
     /// The kind that the snapshot will probably have, which becomes its tag. Changing the tag later needs the
     /// repository's exclusive lock.
@@ -196,9 +197,10 @@ impl<'a> Restic<'a> {
             Some(parent) => options.push(format!("--parent={}", parent.id)),
             None => options.push("--force".to_owned()),
         }
-        options.extend(request.excluded.iter().map(|name| format!("--exclude={}/{name}", request.path)));
+        let excluded = request.excluded.iter().map(PathBuf::as_path).chain(OF_RESTORES.map(Path::new));
+        options.extend(excluded.map(|inner| format!("--exclude={}", pattern(&Path::new(request.path).join(inner)))));
 
-        let mut arguments = vec!["backup", "--retry-lock=1m", "--one-file-system", "--no-scan"];
+        let mut arguments = vec!["backup", "--retry-lock=1m", "--one-file-system", "--exclude-caches", "--no-scan"];
         arguments.extend(options.iter().map(String::as_str));
         arguments.extend(["--", request.path]);
 
@@ -229,17 +231,18 @@ impl<'a> Restic<'a> {
         self.locking(&arguments, &mut drop)?.result
     }
 
-    /// Removes snapshots, and returns whether they are gone. An append-only server refuses the removal, which restic
-    /// 0.18.0 reports only on stderr.
+    /// Removes snapshots, and returns whether any is gone. An append-only server refuses the removal, and restic
+    /// 0.18.0 then still exits with 0, so only the list of the snapshots tells.
     pub(super) fn forget(&self, snapshots: &[&Snapshot]) -> Result<bool, Error> {
         let mut arguments = vec!["forget"];
         arguments.extend(ids(snapshots));
-        let ending = self.locking(&arguments, &mut drop)?;
-        match ending.result {
-            Ok(()) => Ok(ending.errors.lines == 0),
-            Err(Error::Incomplete(_)) => Ok(false),
-            Err(error) => Err(error),
+        match self.locking(&arguments, &mut drop)?.result {
+            Ok(()) | Err(Error::Incomplete(_)) => {}
+            Err(error) => return Err(error),
         }
+
+        let left = self.output(&["list", "snapshots", "--no-lock"], Timeout::None)?;
+        Ok(ids(snapshots).any(|id| !left.contains(id)))
     }
 
     /// Checks the structure of the repository, and reads back one part of its data. It runs without a lock, because
@@ -300,6 +303,18 @@ fn follow_restore(line: &str, last_report: &mut Report, progress: &mut dyn FnMut
         progress(report.bytes_done.saturating_add(report.bytes_skipped));
         *last_report = report;
     }
+}
+
+/// The pattern of restic that matches only `path`.
+fn pattern(path: &Path) -> String {
+    let mut pattern = String::new();
+    for letter in path.to_string_lossy().chars() {
+        if matches!(letter, '\\' | '[' | ']' | '*' | '?') {
+            pattern.push('\\');
+        }
+        pattern.push(letter);
+    }
+    pattern
 }
 
 fn ids<'a>(snapshots: &[&'a Snapshot]) -> impl Iterator<Item = &'a str> {

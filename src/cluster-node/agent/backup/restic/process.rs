@@ -1,7 +1,9 @@
 //! Runs restic. The secrets are in its environment, which only root can read, and never among its
 //! arguments.
 
+use std::ffi::OsString;
 use std::io::{self, BufRead, BufReader, Read};
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
@@ -74,7 +76,6 @@ impl Restic<'_> {
     }
 
     fn command(&self) -> Command {
-        let backup = &self.settings.backup;
         let mut command = Command::new("restic");
         command.args(["--json", "--cleanup-cache"]);
 
@@ -82,21 +83,39 @@ impl Restic<'_> {
         // owner's variables may override them.
         command.env_clear().envs([("GOMAXPROCS", "2"), ("GOGC", "50"), ("RESTIC_PACK_SIZE", "4")]);
         command.envs([("RESTIC_PROGRESS_FPS", "1"), ("TZ", "UTC")]);
-        command.env("RESTIC_CACHE_DIR", self.cache()).envs(&backup.env);
-
         command.env("PATH", std::env::var_os("PATH").unwrap_or_else(|| "/usr/local/bin:/usr/bin:/bin".into()));
+        command.env("TMPDIR", backup::temporary_directory(self.paths)).current_dir(self.home());
+
+        self.connect(&mut command);
         command
-            .env("HOME", self.home())
-            .env("TMPDIR", backup::temporary_directory(self.paths))
-            .current_dir(self.home());
+    }
+
+    /// Replaces this process by restic, with the owner's `arguments`. Returns only if that fails.
+    pub(crate) fn exec(&self, arguments: &[OsString]) -> Error {
+        let mut command = Command::new("restic");
+        // restic prefers these to the variables that `connect` sets.
+        for variable in ["RESTIC_REPOSITORY_FILE", "RESTIC_PASSWORD_FILE", "RESTIC_PASSWORD_COMMAND"] {
+            command.env_remove(variable);
+        }
+
+        self.connect(&mut command);
+        start_error(&command.args(arguments).exec())
+    }
+
+    /// Adds what restic needs to reach the repository.
+    fn connect(&self, command: &mut Command) {
+        let backup = &self.settings.backup;
+        command.env("RESTIC_CACHE_DIR", self.cache()).envs(&backup.env);
+        command.env("HOME", self.home());
         command.env("RESTIC_REPOSITORY", backup.to.repository(&self.settings.node));
         command.env("RESTIC_PASSWORD", self.password);
 
         if let Destination::Sftp { login, port, .. } = &backup.to {
             // -y accepts a new host key, and refuses a changed one. -K ends a stalled connection.
-            command.arg(format!("--option=sftp.command=dbclient -y -K 30 -i ssh-key -p {port} {login} -s sftp"));
+            let key = self.home().join("ssh-key");
+            let key = key.display();
+            command.arg(format!("--option=sftp.command=dbclient -y -K 30 -i '{key}' -p {port} {login} -s sftp"));
         }
-        command
     }
 
     /// Starts restic from a new thread with a lower priority. The caller's thread keeps its priority, because it takes
@@ -113,6 +132,7 @@ impl Restic<'_> {
         if self.has_cache_failed.load(Ordering::Relaxed) {
             command.arg("--no-cache");
         }
+        command.args(self.settings.backup.upload_limit.map(|kib| format!("--limit-upload={kib}")));
         command.args(arguments.iter().skip(1)).stdin(stdin).stdout(Stdio::piped()).stderr(Stdio::piped());
 
         thread::scope(|scope| scope.spawn(|| spawn_with_low_priority(&mut command)).join())
@@ -120,10 +140,7 @@ impl Restic<'_> {
     }
 
     pub(super) fn start(&self, arguments: &[&str]) -> Result<Child, Error> {
-        self.spawn(arguments).map_err(|error| match error.kind() {
-            io::ErrorKind::NotFound => Error::NotInstalled,
-            _ => Error::Failed(format!("restic does not start: {}", reason(&error))),
-        })
+        self.spawn(arguments).map_err(|error| start_error(&error))
     }
 
     /// Passes each line of the child's stdout to `output`, and waits for the child. If the child has to be killed, the
@@ -146,7 +163,13 @@ impl Restic<'_> {
             drop(fs::remove_dir_all(self.cache()));
         }
         let errors = outcome?;
-        Ok(Ending { result: errors.result(status.code()), errors })
+        let result = match errors.result(status.code()) {
+            Err(Error::Failed(_)) if errors.has_other_host_key => {
+                Err(Error::OtherHostKey(self.home().join(".ssh/known_hosts")))
+            }
+            result => result,
+        };
+        Ok(Ending { result, errors })
     }
 
     /// Runs a command that takes no lock, and returns its output.
@@ -201,6 +224,10 @@ impl Restic<'_> {
     fn add_error(&self, line: String, errors: &mut Errors) -> Result<(), Error> {
         let complaint = Complaint::parse(line);
         let shown = self.shown(complaint.text.clone());
+        if complaint.is_of_ssh_client() {
+            errors.add_of_ssh_client(&complaint, shown);
+            return Ok(());
+        }
 
         if !self.has_cache_failed.load(Ordering::Relaxed) && self.is_of_cache(&complaint) {
             warn!("unable to use restic's cache: {shown}; going on without it");
@@ -238,6 +265,13 @@ impl Restic<'_> {
         }
         let line = text.trim_start_matches("Fatal: ").lines().next().unwrap_or_default();
         printable(line).chars().take(MAX_CAUSE_CHARS).collect()
+    }
+}
+
+fn start_error(error: &io::Error) -> Error {
+    match error.kind() {
+        io::ErrorKind::NotFound => Error::NotInstalled,
+        _ => Error::Failed(format!("restic does not start: {}", reason(error))),
     }
 }
 

@@ -30,6 +30,9 @@ const LOST_SFTP_SESSION: &[&str] = &["connection lost"];
 const RETRY: &[&str] = &["retrying after"];
 /// How the errors about the attributes of a restored file begin.
 const ATTRIBUTE: &[&str] = &["xattr.", "lchown ", "chmod ", "failed to restore timestamp"];
+/// restic passes on the stderr of the SSH client with this prefix.
+const SSH_CLIENT: &str = "subprocess ";
+const OTHER_HOST_KEY: &[&str] = &["host key mismatch"];
 /// How the line about a snapshot that cannot be read begins.
 const IGNORED_SNAPSHOT: &str = "Ignoring ";
 
@@ -68,6 +71,11 @@ impl Complaint {
             }
             None => Complaint { text: message.unwrap_or(line), file: None, is_of_restore: false },
         }
+    }
+
+    /// Whether the SSH client has printed this line. It may be a server's banner, which can have any phrase.
+    pub(super) fn is_of_ssh_client(&self) -> bool {
+        self.file.is_none() && self.text.starts_with(SSH_CLIENT)
     }
 
     fn has(&self, phrases: &[&str]) -> bool {
@@ -130,6 +138,8 @@ pub(super) struct Errors {
     /// Whether a file was deleted before a backup came to it.
     pub has_missed_files: bool,
     pub ignored_snapshots: usize,
+    /// Whether the SSH client has refused the server's key.
+    pub has_other_host_key: bool,
     /// Why restic has given up its connection.
     pub disconnection: Option<String>,
     /// The files that a restore has not brought whole.
@@ -175,7 +185,16 @@ impl Errors {
             }
             None => {}
         }
+        self.keep(shown);
+    }
 
+    /// Records a line of the SSH client, which may explain a failure, but is none by itself.
+    pub(super) fn add_of_ssh_client(&mut self, complaint: &Complaint, shown: String) {
+        self.has_other_host_key |= complaint.has(OTHER_HOST_KEY);
+        self.keep(shown);
+    }
+
+    fn keep(&mut self, shown: String) {
         if self.last.len() == KEPT_ERRORS {
             self.last.pop_front();
         }
