@@ -130,13 +130,14 @@ fn a_command_written_as_one_text_is_offered_as_a_list_that_does_the_same() {
 }
 
 #[test]
-fn pass_env_without_clear_env_may_only_pass_the_cluster_key_to_another_user() {
+fn pass_env_without_clear_env_may_only_pass_the_secrets_of_a_node() {
     let unit =
         |user: &str, passed: &str| format!("[unit.web]\nexec = [\"web\"]\nuser = \"{user}\"\npass-env = [{passed}]\n");
     let key = "\"CLUSTER_AUTH_KEY\"";
 
     assert_eq!(good(&[&unit("www", key)]).units[0].attributes.pass_env, ["CLUSTER_AUTH_KEY"]);
-    for (user, passed) in [("root", key), ("www", "\"TZ\", \"CLUSTER_AUTH_KEY\""), ("www", "")] {
+    assert_eq!(good(&[&unit("root", "\"NODE_ALERT_URL\"")]).units[0].attributes.pass_env, ["NODE_ALERT_URL"]);
+    for (user, passed) in [("root", "\"TZ\""), ("www", "\"TZ\", \"CLUSTER_AUTH_KEY\""), ("www", "")] {
         let messages = errors(&[&unit(user, passed)]);
         assert!(
             messages[0].contains("pass-env of unit web: all of PID 1's environment is passed"),

@@ -40,6 +40,7 @@ impl Node {
         let notify = if role == Role::Main { self.notify_sockets.path_for_start(id, unit) } else { None };
         let writer = self.logs.writer(id, unit, role);
         let mut settings = StartSettings {
+            is_on_node: self.machine.table().is_of_node(),
             notify: notify.as_deref(),
             output: writer.map(|(output, _)| output),
             log: writer.map_or(LogPipe::Unchanged, |(_, log)| log),

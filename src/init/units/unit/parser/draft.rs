@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use super::diagnostic::{Position, RawDiagnostic, quoted};
-use crate::unit::table::attributes::{AUTH_KEY_VARIABLE, UserOrGroup};
+use crate::unit::table::attributes::UserOrGroup;
+use crate::unit::table::node_secrets;
 use crate::unit::table::readiness::Ready;
 use crate::unit::table::{Kind, Restart, Unit, signal_forwarding};
 use base::duration::short;
@@ -130,8 +131,8 @@ impl Draft {
             self.refuse(found, "secrets", &format!("{} is in env, too", quoted(name)), "remove it from one of them");
         }
 
-        // Non-root units do not inherit this variable by default, so `pass-env` may name it without `clear-env`.
-        let is_withheld_by_default = |name: &String| name == AUTH_KEY_VARIABLE && !attributes.is_root();
+        // A unit may not inherit these variables by default, so `pass-env` may name them without `clear-env`.
+        let is_withheld_by_default = |name: &String| node_secrets::VARIABLES.contains(&name.as_str());
         let names_only_withheld =
             !attributes.pass_env.is_empty() && attributes.pass_env.iter().all(is_withheld_by_default);
         if self.key_positions.contains_key("pass-env") && !attributes.clear_env && !names_only_withheld {

@@ -248,7 +248,7 @@ pub const KEYS: &[Key] = &[
         name: "pass-env",
         values: "a list of names, such as [\"LANG\", \"TZ\"]",
         default: "[]",
-        what: "The variables that the unit inherits even with `clear-env`. By default, a non-root unit does not inherit CLUSTER_AUTH_KEY. To pass that variable, list it here.",
+        what: "The variables that the unit inherits even with `clear-env`. On a cluster node, your units inherit CLUSTER_AUTH_KEY, NODE_ALERT_URL and NODE_ALERT_HEARTBEAT only if you list them here.",
         aliases: &["pass-environment", "passenv"],
         parse: attribute_keys::pass_env,
     },

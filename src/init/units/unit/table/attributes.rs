@@ -39,10 +39,6 @@ pub struct Attributes {
     pub cgroup: Vec<Setting>,
 }
 
-/// A variable of PID 1's environment that only some units get: those of root, and those that name it in `pass-env`. A
-/// process that has it can join the cluster as any node.
-pub const AUTH_KEY_VARIABLE: &str = "CLUSTER_AUTH_KEY";
-
 /// The search path if there is no `PATH`: a kernel starts PID 1 without one.
 pub const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 

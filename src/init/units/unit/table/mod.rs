@@ -9,6 +9,7 @@ pub mod difference;
 pub(crate) mod give_up;
 pub(crate) mod graph;
 pub(crate) mod log;
+pub mod node_secrets;
 pub(crate) mod readiness;
 pub(crate) mod signal_forwarding;
 pub(crate) mod supervisor;
