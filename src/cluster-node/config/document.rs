@@ -11,6 +11,7 @@ use zeroize::Zeroizing;
 use crate::encoding::decode_lossy;
 use crate::{Invalid, Mistake, ssh_keys};
 use base::text;
+use k3s_policy::configuration::takes_text;
 
 /// Maximum number of top-level keys of a file with a syntax error. The file is parsed once for each.
 const MAX_RECOVERED_SECTIONS: usize = 40;
@@ -73,6 +74,25 @@ impl Node {
             }
         }
     }
+}
+
+/// The value of a key of `k3s.server` or `k3s.agent`. k3s turns each value back into a text, in Go's spelling. So a value
+/// keeps its type only if that gives the text that the owner wrote, or if it is a switch.
+pub(super) fn k3s_option(entry: &Entry) -> Value {
+    let convert = |node: &Node| match &node.kind {
+        Kind::Scalar(_, Some(Value::Bool(value))) if !takes_text(&entry.key) => (*value).into(),
+        Kind::Scalar(text, Some(value)) if !value.is_f64() && is_json_spelling(text, value) => value.clone(),
+        Kind::Scalar(text, _) => text.as_str().into(),
+        Kind::Null | Kind::List(_) | Kind::Map(_) => node.to_value(),
+    };
+    match &entry.value.kind {
+        Kind::List(items) => items.iter().map(convert).collect(),
+        _ => convert(&entry.value),
+    }
+}
+
+pub(super) fn is_json_spelling(text: &str, value: &Value) -> bool {
+    serde_json::to_string(value).is_ok_and(|json| json == text)
 }
 
 /// The readable sections of a file.

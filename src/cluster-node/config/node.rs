@@ -14,6 +14,7 @@ use zeroize::Zeroizing;
 
 use crate::auth_key::AuthKey;
 use crate::disks::{self, WantedDisks};
+use crate::document::k3s_option;
 use crate::install::Permission;
 use crate::reader::{Field, Fields, Reader};
 use crate::{Advertise, Invalid, capabilities, kernel_arguments, value, virtual_ip};
@@ -482,7 +483,7 @@ impl K3s {
 }
 
 fn read_extra_config(reader: &mut Reader, field: &Field) -> ExtraConfig {
-    reader.map(field).iter().map(|entry| (entry.key.clone(), entry.value.to_value())).collect()
+    reader.map(field).iter().map(|entry| (entry.key.clone(), k3s_option(entry))).collect()
 }
 
 fn as_text<S: Serializer>(subnet: &Subnet, to: S) -> Result<S::Ok, S::Error> {

@@ -2,12 +2,13 @@
 
 use serde_json::{Map, Value};
 
-use crate::document::{Document, Kind, Node, lenient_tree};
+use crate::document::{Document, Kind, Node, is_json_spelling, k3s_option, lenient_tree};
 use crate::encoding::decode_lossy;
 use crate::{Mistake, joined, patch};
 
 /// Parses a file. A number or a boolean that is not spelt as in JSON stays text, so a name such as `007` survives.
-/// Only in `firewall` and `k3s`, where the text would mean something else, every spelling of a boolean counts.
+/// Only in `firewall` and for the switches of `k3s`, where the text would mean something else, every spelling of a
+/// boolean counts.
 ///
 /// # Errors
 /// The syntax errors.
@@ -33,7 +34,7 @@ pub fn parse_leniently(bytes: &[u8]) -> Result<Value, Vec<Mistake>> {
 fn as_written(node: &Node, section: Option<&str>) -> Value {
     match &node.kind {
         Kind::Null => Value::Null,
-        Kind::Scalar(_, Some(Value::Bool(value))) if matches!(section, Some("firewall" | "k3s")) => (*value).into(),
+        Kind::Scalar(_, Some(Value::Bool(value))) if section == Some("firewall") => (*value).into(),
         Kind::Scalar(text, Some(value)) if is_json_spelling(text, value) => value.clone(),
         Kind::Scalar(text, _) => text.as_str().into(),
         Kind::List(items) => items.iter().map(|item| as_written(item, section)).collect(),
@@ -41,15 +42,13 @@ fn as_written(node: &Node, section: Option<&str>) -> Value {
             let mut map = Map::new();
             for entry in entries {
                 let top_level_key = section.unwrap_or(&entry.key);
-                map.insert(entry.key.clone(), as_written(&entry.value, Some(top_level_key)));
+                let is_option = section == Some("k3s") && entry.value.entries().is_empty();
+                let value = if is_option { k3s_option(entry) } else { as_written(&entry.value, Some(top_level_key)) };
+                map.insert(entry.key.clone(), value);
             }
             Value::Object(map)
         }
     }
-}
-
-fn is_json_spelling(text: &str, value: &Value) -> bool {
-    serde_json::to_string(value).is_ok_and(|json| json == text)
 }
 
 /// The top-level keys of a file.

@@ -1,10 +1,13 @@
-//! Finds the token of k3s for this node: in the file that `k3s.token_file` names, or else by `cluster.auth_key`.
+//! Finds the token of k3s for this node: in the file that `k3s.token_file` names, with a server's data, or by
+//! `cluster.auth_key`.
 
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
 use config::Config;
+use config::auth_key::AuthKey;
+use k3s_policy::address_change::DATABASE_DIR;
 use k3s_policy::token::Token;
 use node::failure::is_temporary;
 use node::{Failure, Paths, files};
@@ -12,12 +15,26 @@ use node::{Failure, Paths, files};
 /// k3s on a server writes its token here at each start, and at `k3s token rotate`.
 const SERVER_TOKEN_PATH: &str = "/var/lib/rancher/k3s/server/token";
 
-/// The configured token; `None` if the configuration has none.
+/// The token for k3s; `None` if this node has none.
 pub fn token(paths: &Paths, config: &Config) -> Result<Option<Token>, Failure> {
     if let Some(token) = in_file(paths, config)? {
         return Ok(Some(token));
     }
-    Ok(config.cluster.auth_key.as_ref().and_then(|key| key.token()))
+
+    // A join key of this node's own cluster brings the token after `k3s token rotate` on another server.
+    let key = config.cluster.auth_key.as_ref();
+    if let Some(AuthKey::Join { token: Some(token), .. }) = key
+        && !paths.previous_membership().exists()
+    {
+        return Ok(Some(token.clone()));
+    }
+    Ok(token_of_data(paths).or_else(|| key?.token()))
+}
+
+/// The token with which this server's datastore is encrypted. The directory also exists while a restore has set the
+/// datastore aside.
+fn token_of_data(paths: &Paths) -> Option<Token> {
+    if paths.resolve(Path::new(DATABASE_DIR)).exists() { server_token(paths) } else { None }
 }
 
 /// The token that k3s last used on this server; `None` on other nodes.

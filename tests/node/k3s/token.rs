@@ -107,6 +107,32 @@ fn a_pinned_token_outlasts_the_cluster_key_and_reaches_a_new_node() {
 }
 
 #[test]
+fn a_server_with_data_keeps_its_token_unless_its_own_cluster_brings_another() {
+    need!(kit::no_namespaces());
+    let mut sandbox = server("token-kept", "");
+    let old = token_after_start(&sandbox);
+    sandbox.write("var/lib/rancher/k3s/server/token", &format!("K10{}::server:{old}\n", "ab".repeat(32)));
+    // A restore has set etcd aside.
+    sandbox.write("var/lib/rancher/k3s/server/db/etcd.before-1/name", "");
+
+    sandbox.set("CLUSTER_AUTH_KEY", "Hx4dHBsaGRgXFhUUExIREA8ODQwLCgkIBwYFBAMCAQA=");
+    assert_eq!(sandbox.run(&["init"]).code, Some(0));
+    assert_eq!(token_after_start(&sandbox), old);
+
+    let variables = sandbox.run(&["invite", "--env"]).out;
+    let variables: Vec<_> = variables.lines().filter_map(|line| line.split_once('=')).collect();
+    let new = Sandbox::new("token-kept-invited", &variables);
+    new.write("run/cluster-os/peers.json", &peers("10.42.0.7"));
+    assert_eq!(token_after_start(&new), old);
+
+    // This join key has the token `secret`.
+    sandbox.set("CLUSTER_AUTH_KEY", "clusteros1.IAcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHc2VjcmV0t8T5mhqH");
+    assert_eq!(token_after_start(&sandbox), "secret");
+    fs::write(Paths::new(sandbox.path("")).previous_membership(), "").expect("a file");
+    assert_eq!(token_after_start(&sandbox), old);
+}
+
+#[test]
 fn an_expulsion_is_assessed_only_on_a_cluster_with_k3s() {
     let root = kit::directory("k3s-exposure");
     let paths = Paths::new(root.clone());

@@ -139,6 +139,35 @@ const SERVER_KEYS: &[&str] = &[
 
 const AGENT_KEYS: &[&str] = &["disable-apiserver-lb"];
 
+/// The keys that are true or false, besides those that begin with `disable-`.
+const SWITCHES: &[&str] = &[
+    "alsologtostderr",
+    "cluster-init",
+    "cluster-reset",
+    "debug",
+    "docker",
+    "embedded-registry",
+    "enable-pprof",
+    "etcd-disable-snapshots",
+    "etcd-expose-metrics",
+    "etcd-s3",
+    "etcd-s3-insecure",
+    "etcd-s3-skip-ssl-verify",
+    "etcd-snapshot-compress",
+    "flannel-external-ip",
+    "flannel-ipv6-masq",
+    "kine-tls",
+    "nonroot-devices",
+    "prefer-bundled-bin",
+    "protect-kernel-defaults",
+    "rootless",
+    "secrets-encryption",
+    "selinux",
+    "supervisor-metrics",
+    "tls-san-security",
+    "with-node-id",
+];
+
 /// Keys that the operator may not set, and the reasons.
 const RESERVED_KEYS: &[(&str, &str)] = &[
     ("bind-address", "k3s's own agent would look for the server there; k3s listens everywhere anyway"),
@@ -196,6 +225,12 @@ pub fn check(role: Role, key: &str, help: &str) -> base::Result<()> {
         Some(near) => Err(format!("k3s has no such key; did you mean {near}?").into()),
         None => Err(format!("k3s has no such key; see 'k3s {} --help'", role.word()).into()),
     }
+}
+
+/// Whether `key` is known to take a text or a number, so that a value such as `no` does not mean false.
+pub fn takes_text(key: &str) -> bool {
+    let is_known = [COMMON_KEYS, SERVER_KEYS, AGENT_KEYS].iter().any(|keys| keys.contains(&key));
+    is_known && !key.starts_with("disable-") && !SWITCHES.contains(&key)
 }
 
 /// The name of the option in a line of the help, such as `--node-ip value, -i value`.

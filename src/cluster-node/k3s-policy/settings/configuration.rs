@@ -6,6 +6,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use serde_json::Value;
 
 use super::config_keys;
+pub use super::config_keys::takes_text;
 use super::ranges::Ranges;
 use crate::role::{Role, Start};
 
