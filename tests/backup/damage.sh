@@ -184,7 +184,7 @@ damaged_settings() {
 
     computer new || return
     replace_node || return
-    says 'taking earlier ones' agent restore n1 || return
+    says 'taking earlier ones' agent restore n1 --yes || return
     start_node || return
     has_contents "$photos" late || return
 
@@ -192,7 +192,7 @@ damaged_settings() {
     plain repair snapshots --forget || return
     computer last || return
     replace_node || return
-    says 'has cut them short' agent restore n1
+    says 'has cut them short' agent restore n1 --yes
 }
 
 empty_snapshot_files() {
@@ -208,7 +208,7 @@ empty_snapshot_files() {
 
     computer new || return
     replace_node || return
-    says "5 of the repository's snapshots cannot be read" agent restore n1 || return
+    says "5 of the repository's snapshots cannot be read" agent restore n1 --yes || return
     start_node || return
     has_contents "$photos" early
 }
@@ -234,7 +234,7 @@ broken_connections() {
     succeeds || return
     computer new || return
     replace_node || return
-    agent restore n1 || return
+    agent restore n1 --yes || return
 
     : >starts
     # Each line of `breaks` has the command of restic, the number of connections that break, the bytes after which each

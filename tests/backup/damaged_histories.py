@@ -248,10 +248,10 @@ class History:
             return
         self.new_computer(f"backup: {{{BACKUP}}}\ndiscovery: {{advertise: 10.0.0.1}}\n")
 
-        result = agent("restore", "n1")
+        result = agent("restore", "n1", "--yes")
         # The damage may have taken the only records that joined two computers.
         if self.is_damaged and self.computers > 2 and "several nodes" in result.stdout:
-            result = agent("restore", "n1", "--from", re.findall(r"--from (\S+) \(", result.stdout)[-1])
+            result = agent("restore", "n1", "--yes", "--from", re.findall(r"--from (\S+) \(", result.stdout)[-1])
         assert result.returncode == 0, f"the restore is refused: {result.stdout}"
 
         succeeds("init")

@@ -67,7 +67,7 @@ small_disk() {
 
     computer smaller 20m || return
     replace_node || return
-    says 'not restored until there is room: default/cache' agent restore n1 || return
+    says 'not restored until there is room: default/cache' agent restore n1 --yes || return
     ! start_node || return
     has_contents "$photos" photo || return
     says 'it needs 30M' findings || return
@@ -128,7 +128,7 @@ data_disk() {
     computer new || return
     mount_disk "$media" || return
     replace_node || return
-    agent restore n1 || return
+    agent restore n1 --yes || return
     start_node || return
     has_contents "$media/album" photo || return
     leaves_nothing
@@ -193,14 +193,14 @@ waiting_server() {
     agent backup scheduled || return
     is_k3s_held || return
 
-    refuses 'there is no repository' agent restore n3 || return
+    refuses 'there is no repository' agent restore n3 --yes || return
     [ -e "$root/var/lib/cluster-os/restore/settings/node.yaml" ] || return
-    agent restore n1 --at "$(date -u -d '2 days ago' +%F)" || return
+    agent restore n1 --yes --at "$(date -u -d '2 days ago' +%F)" || return
     start_node || return
     has_contents "$photos" early || return
     has_contents "$cache" same || return
     is_k3s_held || return
-    agent restore n1 || return
+    agent restore n1 --yes || return
     start_node || return
     has_contents "$photos" late
 }
@@ -212,13 +212,13 @@ restore_after_a_cancel() {
 
     computer new || return
     replace_node || return
-    agent restore n1 || return
+    agent restore n1 --yes || return
     agent init || return
     agent restore --cancel || return
     agent backup scheduled || return
     [ ! -e "$photos" ] || return
 
-    agent restore n1 || return
+    agent restore n1 --yes || return
     start_node || return
     has_contents "$photos" photo
 }

@@ -168,11 +168,11 @@ class History:
         computer = self.new_computer(f"backup: {{{BACKUP}}}\ndiscovery: {{advertise: 10.0.0.1}}\n")
         chosen = self.random.choice(lines)
 
-        result = agent("restore", "n1")
+        result = agent("restore", "n1", "--yes")
         if len(lines) > 1:
             assert result.returncode == 1, f"one of {len(lines)} lines is taken unasked: {result.stdout}"
             assert all(f"--from {it.node_id} (" in result.stdout for it in lines), f"a line is missing: {result.stdout}"
-            result = agent("restore", "n1", "--from", chosen.node_id)
+            result = agent("restore", "n1", "--yes", "--from", chosen.node_id)
         assert result.returncode == 0, f"the restore is refused: {result.stdout}"
 
         self.start(computer)

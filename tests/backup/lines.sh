@@ -41,8 +41,8 @@ rehearsal() {
 
     computer third || return
     replace_node || return
-    refuses "--from $real (" agent restore n1 || return
-    refuses "--from $spare (" agent restore n1 --at 2999-01-01 || return
+    refuses "--from $real (" agent restore n1 --yes || return
+    refuses "--from $spare (" agent restore n1 --yes --at 2999-01-01 || return
     restore_onto third --from "$real" || return
     has_contents "$photos" 'real 6'
 }
@@ -63,7 +63,7 @@ reinstall() {
     volume_has fresh --from "$(node_id)" || return
     computer third || return
     replace_node || return
-    refuses "--from $former (" agent restore n1 --at "$(date -u +%F)"
+    refuses "--from $former (" agent restore n1 --yes --at "$(date -u +%F)"
 }
 
 cloned_disk() {
@@ -90,7 +90,7 @@ cloned_disk() {
     volume_has 'real 8' --at "$(date -u -d '8 days ago 30 minutes' +%FT%T)" || return
     computer new || return
     replace_node || return
-    refuses 'several nodes had this name' agent restore n1
+    refuses 'several nodes had this name' agent restore n1 --yes
 }
 
 expelled_node() {
@@ -271,7 +271,7 @@ repository_of_0_3_0() {
     cp -r "$stored/repository/." server/n1 || return
     computer small 50m || return
     replace_node || return
-    agent restore n1 || return
+    agent restore n1 --yes || return
     start_node || return
     has_contents "$photos" second || return
     [ "$(stat -c %s "$vm/file")" = $((100 << 20)) ] || return
@@ -297,7 +297,7 @@ repository_of_0_4_0() {
 
     computer small 50m || return
     replace_node || return
-    agent restore n1 || return
+    agent restore n1 --yes || return
     start_node || return
     has_contents "$photos" second || return
     has_contents "$db" row || return
@@ -404,7 +404,7 @@ moved_repository() {
     night stale || return
     computer third || return
     replace_node || return
-    refuses 'several nodes had this name' agent restore n1 || return
+    refuses 'several nodes had this name' agent restore n1 --yes || return
 
     mkdir server/new || return
     mv server/n1 server/new || return

@@ -107,7 +107,7 @@ computer() {
 restore_onto() {
     computer "$1" || return
     replace_node || return
-    agent restore n1 "${@:2}" || return
+    agent restore n1 --yes "${@:2}" || return
     start_node
 }
 

@@ -67,7 +67,7 @@ sftp() {
     # A new node has a new key.
     replace_node || return
     authorize || return
-    agent restore n1 || return
+    agent restore n1 --yes || return
     start_node || return
     describe "$photos" | diff photos.txt - || return
     succeeds || return

@@ -198,8 +198,8 @@ restores_a_lost_node() {
     replace_node || return
     mkdir -p "$root/var/kept/data" || return
     echo present >"$root/var/kept/data/both" || return
-    says 'there is no repository' agent restore n2 || return
-    says 'default/photos: 1M, from the complete backup' agent restore n1 || return
+    says 'there is no repository' agent restore n2 --yes || return
+    says 'default/photos: 1M, from the complete backup' agent restore n1 --yes || return
 
     start_node || return
     has_photos || return
@@ -213,8 +213,8 @@ restores_a_lost_node() {
 
 # The checks before have left the backups of several nodes with this name.
 restores_the_last() {
-    refuses 'several nodes had this name' agent restore n1 &&
-        agent restore n1 --at 2999-01-01
+    refuses 'several nodes had this name' agent restore n1 --yes &&
+        agent restore n1 --yes --at 2999-01-01
 }
 
 keeps_a_surviving_volume() {

@@ -51,7 +51,7 @@ new_node() {
     install_restic "$1"
 }
 
-is_accepted() { [[ $(on "$1" node-agent restore "${@:2}" 2>&1) == *'the restore goes on'* ]]; }
+is_accepted() { [[ $(on "$1" node-agent restore --yes "${@:2}" 2>&1) == *'the restore goes on'* ]]; }
 
 is_one_of_three() {
     jq -e '[.nodes[].name] | sort == ["node1", "node2", "node3"]' <<<"$(on "$1" node-agent nodes --json)"

@@ -83,7 +83,7 @@ replace() {
     lay_node "$1" "$version" "$settings" -NODE_NAME -CLUSTER_AUTH_KEY -NODE_JOIN || return
     lab start "$1" || return
     eventually "$generous" is_accepted "$1" "node$1" "${@:2}" ||
-        because "$(on "$1" node-agent restore "node$1" "${@:2}" 2>&1)"
+        because "$(on "$1" node-agent restore --yes "node$1" "${@:2}" 2>&1)"
 }
 
 # Writes the support archive of each node that runs, and the logs of k3s, whose ends alone seldom explain a failure.

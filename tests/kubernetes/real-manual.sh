@@ -172,7 +172,8 @@ manual_without_backups() {
     # Steps 3 to 5
     await "$generous" advised_removal 2 || return
     removal=$(advised_removal 2) || return
-    said=$(in_node 2 "$removal" 2>&1) || because "$said" || return
+    refuses 'repeat the command with --yes' in_node 2 "$removal" </dev/null || return
+    said=$(in_node 2 "$removal --yes" 2>&1) || because "$said" || return
     [[ $said == *'lost the local volume pvc-1'* ]] || because "it does not name the volume: $said" || return
     await "$generous" nodes_are 1 2 || return
     await "$generous" is first rows
@@ -292,7 +293,7 @@ manual_only_server() {
     read_guide recovery 'The only server is gone'
     follow 'initctl restart k3s' in_node 3 || return
     pod_runs_on 3 || return
-    on 2 timeout 600 node-agent remove node1 || return
+    on 2 timeout 600 node-agent remove node1 --yes || return
     await "$generous" nodes_are 2 3 || return
     pod_runs_on 2
 }

@@ -276,7 +276,7 @@ all_disks() {
 # --- 7. a removal --------------------------------------------------------------------------------------------------
 
 remove() {
-    on 1 timeout 600 node-agent remove node3 || return
+    on 1 timeout 600 node-agent remove --yes node3 || return
     settle "$generous" 1 2 || return
     on 3 initctl restart k3s || true
     await "$generous" grep -q 'this server was removed from the cluster' "$LAB_STATE/node3/log/k3s.log" || return
@@ -330,7 +330,7 @@ lost_quorum() {
     bed_kill 1 || return
     await "$generous" sees_no_server 2 || return
     on 2 timeout 600 node-agent etcd restore --own-data --yes || return
-    on 2 timeout 600 node-agent remove node1 || return
+    on 2 timeout 600 node-agent remove --yes node1 || return
     settle "$generous" 2 4 || return
     is 'a c' notes 2
 }

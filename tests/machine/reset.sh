@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Resets a machine in QEMU, with and without --rejoin, and searches its disk for the old secrets.
+# Resets a machine in QEMU, with --rejoin, without an option and with --erase, and searches its disk for the old secrets.
 #
 #   tests/machine/reset.sh             LAB_BIN names prebuilt programs; without it, cargo builds release ones
 #
@@ -18,10 +18,10 @@ cluster_key() { inside cat $state/keyring | jq -er '.[0]'; }
 # `disk_has TEXT` searches the partition config and the data partition, with their free space.
 disk_has() { grep -qaF -e "$1" <(dd if="$run/disks/node1.img" bs=1M skip=513 status=none | tr -s '\0' '\n'); }
 
-# `reset BOOTS` resets the machine, and waits for its boot with that number.
+# `reset BOOTS [OPTION]` resets the machine, and waits for its boot with that number.
 reset() {
     # The machine may reboot before its shell has answered.
-    inside sh -c "node-agent reset --yes >/run/said 2>&1 &" || true
+    inside sh -c "node-agent reset --yes ${2:-} >/run/said 2>&1 &" || true
     within "$generous" has_started "$1" || because "the machine does not start again: $(inside cat /run/said)"
 }
 
@@ -70,12 +70,15 @@ rejoins() {
 }
 
 leaves() {
-    local private key secret
+    local private key secret earlier=an-earlier-secret
     private=$(private_key) || return
     key=$(cluster_key) || return
+    # A replaced file leaves its content in a free block.
+    inside sh -c "echo $earlier >$state/old && sync && rm $state/old && sync" || return
     disk_has "$key" || return
+    disk_has "$earlier" || return
     reset 3 || return
-    for secret in "$private" "$key"; do
+    for secret in "$private" "$key" "$earlier"; do
         ! disk_has "$secret" || because "the disk still has $secret" || return
     done
     inside test -e /etc/shadow -a ! -e $state/keyring || because "it has lost its login, or has a key" || return
@@ -83,9 +86,23 @@ leaves() {
     within "$generous" cluster_key
 }
 
+erases() {
+    local hash secret photo=a-photo-of-the-owner
+    hash=$(inside node-agent config --password-hash) || return
+    inside sh -c "mkdir -p $volume && echo $photo >$volume/file && sync" || return
+    disk_has "$photo" || return
+    disk_has "$hash" || return
+    reset 4 --erase || return
+    for secret in "$photo" "$hash"; do
+        ! disk_has "$secret" || because "the disk still has $secret" || return
+    done
+    shows 'overwriting the data on'
+}
+
 check disk first
 step asks-first asks_first
 step asks-a-terminal asks_a_terminal
 step rejoins-as-a-new-node rejoins
 step leaves-no-key-and-takes-a-new-one leaves
+step erases-the-data-and-the-password erases
 summary

@@ -51,11 +51,11 @@ distrusts() { says_of "$1" 'signature is not of'; }
 # `publish_by_name FILE` makes that build the release of the channel.
 publish_by_name() { cp "$run/$1.upgrade" "$web/" && "$repo/images/channel" "$web" "$1.upgrade"; }
 
-# `installs_from_the_channel DAY` types the guide's command, whose connection ends with the reboot.
+# `installs_from_the_channel DAY` types the guide's command without a terminal. The reboot ends the connection.
 installs_from_the_channel() {
     read_guide channel 'Install the release now' || return
     take 'upgrade --channel --now' || return
-    in_lan ssh root@10.99.0.1 "$typed" </dev/null || true
+    in_lan ssh root@10.99.0.1 "$typed --yes" </dev/null || true
     boots || return
     runs_image_of_day "$1"
 }

@@ -32,6 +32,7 @@ mod patch;
 pub mod placeholders;
 mod platform;
 pub mod proxy;
+pub mod published;
 mod reader;
 pub mod shared_config;
 mod ssh_keys;

@@ -6,7 +6,8 @@
 use crate::login::Login;
 use crate::reader::{Field, Reader};
 use crate::{
-    Config, Invalid, Mistake, alerts, capabilities, firewall, k3s_version, placeholders, time_zone, upgrade, virtual_ip,
+    Config, Invalid, Mistake, alerts, capabilities, firewall, k3s_version, placeholders, published, time_zone, upgrade,
+    virtual_ip,
 };
 use k3s_policy::transition::{FLANNEL_EXTERNAL_IP, FLANNEL_HARM, Setup};
 use k3s_policy::{catalog, config_values, role};
@@ -75,6 +76,13 @@ pub(super) fn find(root: &Field, config: &Config, login: &Login, known: Vec<Mist
     if config.alerts().url.is_some_and(|url| PUBLIC_TOPICS.iter().any(|topic| url.ends_with(topic))) {
         let invalid = Invalid::new("strangers can read this topic, because it was an example", "choose a random name");
         reader.report(&written("alerts.url"), invalid);
+    }
+
+    if published::is_configured(config) {
+        let is_of_gossip = config.discovery.encrypt_key.as_ref().is_some_and(|key| published::is_key(key));
+        let key = if is_of_gossip { "discovery.encrypt_key" } else { "cluster.auth_key" };
+        let cause = "no new node starts with this key, because it was an example in the manual";
+        reader.report(&at(key), Invalid::new(cause, published::ADVICE));
     }
 
     if config.upgrade().window.is_some() && config.upgrade().channel.is_none() {

@@ -59,7 +59,7 @@ kinds! {
     Tunnel = "tunnel",
     /// The node's membership, or the cluster's key.
     Membership = "membership",
-    /// A secret that an expelled node knew still works.
+    /// A secret still works that an expelled node knew, or that the manual has printed.
     LeakedSecret = "leaked_secret",
     /// Our firewall, or another one of the host.
     Firewall = "firewall",

@@ -17,9 +17,8 @@ pub struct Tried {
     post_failure: Option<Finding>,
 }
 
-/// Tests the URLs that differ between the settings `old` and `new`, and warns of each failure. Fails if a test has
-/// failed and the owner, asked at a terminal, gives up the edit.
-pub fn try_new(paths: &Paths, old: &[u8], new: &[u8], is_forced: bool) -> Result<Tried, Failure> {
+/// Tests the URLs that differ between the settings `old` and `new`, and warns of each failure.
+pub fn try_new(paths: &Paths, old: &[u8], new: &[u8]) -> Result<Tried, Failure> {
     let [old, new] = [old, new].map(|content| NodeYaml::parse(content).config);
     let url = new.alerts().url;
     let has_new_url = url != old.alerts().url;
@@ -27,13 +26,8 @@ pub fn try_new(paths: &Paths, old: &[u8], new: &[u8], is_forced: bool) -> Result
 
     let post_failure = if has_new_url { url.and_then(|url| post(paths, &url)) } else { None };
     let channel_failure = if has_new_channel { checks::channel(paths, &new).and_then(Result::err) } else { None };
-    let failures = Vec::from_iter(post_failure.iter().chain(&channel_failure));
-    for failure in &failures {
+    for failure in post_failure.iter().chain(&channel_failure) {
         print_text(&format!("warning: {failure}\n"))?;
-    }
-
-    if !failures.is_empty() && !is_forced && node::confirm("Use that address all the same?") == Some(false) {
-        return Err(Failure::failed("unable to use the new address: it does not work; nothing was changed"));
     }
     Ok(Tried { has_new_url, post_failure })
 }

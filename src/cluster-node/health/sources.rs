@@ -1,9 +1,9 @@
 //! The sources of findings that only read files.
 
 use crate::{disks, machine};
-use config::Config;
+use config::{Config, published};
 use findings::{Finding, Findings, Kind, Severity, message_key};
-use node::state::{alert_urls, backup, boots, stored, time_zone};
+use node::state::{alert_urls, backup, boots, keyring, stored, time_zone};
 use node::{Paths, clock, supervisor};
 use units::control::status::UnitStatus;
 
@@ -21,6 +21,7 @@ const SOURCES: &[Source] = &[
     machine::image,
     machine::channel,
     machine::repair_keys,
+    published_secrets,
     time_zone::findings,
     backup::findings,
     units,
@@ -50,6 +51,20 @@ fn crashes(paths: &Paths, _: Option<&Config>) -> Vec<Finding> {
 
 fn stored_files(paths: &Paths, _: Option<&Config>) -> Vec<Finding> {
     stored::findings(paths)
+}
+
+fn published_secrets(paths: &Paths, _: Option<&Config>) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    if keyring::has_published_key(paths) {
+        let remedy = "run 'node-agent keys rotate', and expel each node that it lists and that is not yours";
+        findings.push(Finding::warning(Kind::LeakedSecret, "published-key", published::CAUSE, remedy));
+    }
+    if k3s::server_token(paths).is_some_and(|token| published::is_token(&token)) {
+        let text = "everybody knows the token of k3s, because it follows from an example key of the manual";
+        let remedy = "follow 'Change the token' in the manual";
+        findings.push(Finding::warning(Kind::LeakedSecret, "published-token", text, remedy));
+    }
+    findings.into_iter().map(Finding::cluster_wide).collect()
 }
 
 fn units(paths: &Paths, _: Option<&Config>) -> Vec<Finding> {

@@ -68,5 +68,6 @@ pub fn kubeconfig(paths: &Paths, mesh: bool) -> Result<(), Failure> {
         warn!("k3s was not started with {address}, so its certificate may lack it; run 'initctl restart k3s'");
     }
 
+    node::restrict_stdout();
     print_text(&text)
 }

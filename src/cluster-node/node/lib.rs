@@ -44,4 +44,4 @@ pub use host::Host;
 pub use host_resources::{random, runtime};
 pub use paths::Paths;
 pub use state::local_node::Node;
-pub use stdout::{confirm, print_json, print_text};
+pub use stdout::{confirm, print_json, print_text, restrict_stdout};

@@ -1,10 +1,15 @@
 //! Prints the result of a command, and its questions.
 
+use std::fs::{File, Permissions};
 use std::io::{IsTerminal, Write};
+use std::os::fd::AsFd;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 
+use log::warn;
 use serde::Serialize;
 
 use crate::Failure;
+use base::logging::reason;
 use base::text;
 
 /// Writes `text` to stdout. A closed pipe, as in `node-agent help | head -1`, is not an error.
@@ -25,10 +30,22 @@ pub fn print_json(document: &impl Serialize) -> Result<(), Failure> {
     print_text(&(text + "\n"))
 }
 
-/// Asks a question whose default is no. `None` if stdin or stdout is no terminal, as in a script.
-pub fn confirm(question: &str) -> Option<bool> {
+/// If stdout is a file, gives it the mode 0600 for a secret that is about to be printed. The shell has created the file
+/// with its umask.
+pub fn restrict_stdout() {
+    let Ok(file) = std::io::stdout().as_fd().try_clone_to_owned().map(File::from) else { return };
+    let is_open = file.metadata().is_ok_and(|metadata| metadata.is_file() && metadata.mode() & 0o077 != 0);
+    if is_open && let Err(error) = file.set_permissions(Permissions::from_mode(0o600)) {
+        warn!("unable to give the output file the mode 0600: {}; other users can read its secret", reason(&error));
+    }
+}
+
+/// Asks a question that guards data or all machines. Fails unless the owner answers yes, which needs a terminal on
+/// stdin and stdout. The caller has changed nothing yet, and has the option `--yes`, with which it does not ask.
+pub fn confirm(question: &str) -> base::Result<()> {
+    let refusal = "it is not confirmed (nothing was changed)";
     if !std::io::stdin().is_terminal() || !std::io::stdout().is_terminal() {
-        return None;
+        base::bail!("{refusal}; without a terminal, repeat the command with --yes");
     }
 
     let mut answer = String::new();
@@ -38,5 +55,7 @@ pub fn confirm(question: &str) -> Option<bool> {
     if !answer.ends_with('\n') {
         drop(print_text("\n"));
     }
-    Some(is_answered && ["y", "yes"].contains(&answer.trim().to_ascii_lowercase().as_str()))
+
+    let is_yes = is_answered && ["y", "yes"].contains(&answer.trim().to_ascii_lowercase().as_str());
+    if is_yes { Ok(()) } else { Err(refusal.into()) }
 }

@@ -31,6 +31,8 @@ pub enum Action {
     Flush(PathBuf),
     /// Has the kernel read the partition table of a disk again. No partition of it may be in use.
     RereadPartitions(PathBuf),
+    /// Makes a partition all zeros. After an error it still overwrites the rest.
+    Overwrite(PathBuf, Blocks),
     /// Creates an ext4 file system on a partition.
     Format(PathBuf),
     /// Checks the file system of a partition, and repairs what needs no decision.
@@ -55,7 +57,7 @@ pub enum Action {
     /// Overwrites the files with the node's secrets on the mounted data partition.
     OverwriteSecrets,
     /// Durably writes this node.yaml to a partition `config`. If the file has no cluster key, the other files of the
-    /// old cluster are erased.
+    /// old cluster are erased. With [`Marker::Erase`], so are the owner's units.
     ResetConfig(PathBuf, String),
     /// Turns `install: erase` into `if-empty` on a partition `config`, durably.
     UseUpErase(PathBuf),
@@ -67,6 +69,15 @@ pub enum Action {
     DeleteData,
     /// Makes all changes to the mounted data partition durable.
     Sync,
+}
+
+/// The blocks to which [`Action::Overwrite`] writes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Blocks {
+    /// Those that do not read as zeros. This spares flash memory, and does not inflate a sparse disk file.
+    Used,
+    /// All of them. Flash memory returns zeros for a trimmed block, but keeps its content until it needs the space.
+    All,
 }
 
 /// Bytes to copy from one disk to another.

@@ -77,10 +77,12 @@ pub enum Marker {
     Reset,
     /// The partition `config` is reset, and the data may be partly destroyed.
     Wiping,
+    /// The reset is one with `--erase`. Without [`Marker::Reset`] or [`Marker::Wiping`], it means nothing.
+    Erase,
 }
 
 impl Marker {
-    pub const ALL: [Marker; 8] = [
+    pub const ALL: [Marker; 9] = [
         Marker::Preparing,
         Marker::Prepared,
         Marker::Installed,
@@ -89,6 +91,7 @@ impl Marker {
         Marker::ResetDraft,
         Marker::Reset,
         Marker::Wiping,
+        Marker::Erase,
     ];
 
     pub const fn file_name(self) -> &'static str {
@@ -101,6 +104,7 @@ impl Marker {
             Marker::ResetDraft => "reset.new",
             Marker::Reset => "reset",
             Marker::Wiping => "reset-wiping",
+            Marker::Erase => "reset-erase",
         }
     }
 }

@@ -23,6 +23,9 @@ pub const BOOT_CODE_BYTES: u64 = 440;
 pub const DATA_NAME: &str = "data";
 /// The name of the data partition until its file system is complete. A boot that finds this name formats it again.
 pub const UNFORMATTED_NAME: &str = "new";
+/// The names of the data partition until a reset has overwritten and formatted it. A boot that finds one does both again.
+pub const CLEARING_NAME: &str = "clear";
+pub const ERASING_NAME: &str = "erase";
 
 /// Partitions begin at a multiple of 1 MiB.
 const ALIGNMENT_SECTORS: u64 = 2048;

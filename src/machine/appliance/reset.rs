@@ -2,7 +2,7 @@
 
 use crate::action::Action;
 use crate::facts::Marker;
-use config::{inherited, joined, tree};
+use config::{NodeYaml, inherited, joined, tree};
 pub use upkeep::rejoin::rejoining;
 use upkeep::rejoin::text;
 
@@ -13,9 +13,29 @@ const ACCESS_SECTIONS: [&str; 4] = ["network", "login", "firewall", "kernel_argu
 /// an installing unit would run again, and erase another disk.
 pub const WAS_INSTALLED: &str = "installed.tmp";
 
+/// The keys of [`ACCESS_SECTIONS`] that may have a password.
+const SECRET_KEYS: [&str; 2] = ["login.password_hash", "network.proxy"];
+
+/// What becomes of the machine.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mode {
+    /// It joins its cluster as a new node.
+    Rejoin,
+    /// It leaves its cluster, and stays the owner's.
+    Leave,
+    /// Its disk is given away.
+    Erase,
+}
+
 /// The actions that order a reset. A power cut leaves the whole order, or none.
-pub fn order(node_yaml: String) -> Vec<Action> {
+pub fn order(node_yaml: String, mode: Mode) -> Vec<Action> {
+    // An order that was cancelled or cut short may have left the marker.
+    let erase = match mode {
+        Mode::Erase => Action::WriteMarker(Marker::Erase, String::new()),
+        Mode::Rejoin | Mode::Leave => Action::RemoveMarker(Marker::Erase),
+    };
     vec![
+        erase,
         Action::WriteMarker(Marker::ResetDraft, node_yaml),
         Action::Sync,
         Action::RenameMarker(Marker::ResetDraft, Marker::Reset),
@@ -23,11 +43,19 @@ pub fn order(node_yaml: String) -> Vec<Action> {
     ]
 }
 
+/// Whether the reset that stores this node.yaml takes the machine out of its cluster.
+pub fn leaves_cluster(node_yaml: &str) -> bool {
+    NodeYaml::parse(node_yaml.as_bytes()).missing_key().is_some()
+}
+
 /// Whether a machine that leaves its cluster keeps this entry of the partition `config`. The records `cidata*.json`
 /// stay, because a volume `cidata` would otherwise bring the old node.yaml back.
-pub fn stays(name: &str) -> bool {
-    let name = name.to_ascii_lowercase();
-    ["units.d", "upgrade.pub", "cidata.json", "cidata-2.json", WAS_INSTALLED].contains(&name.as_str())
+pub fn stays(name: &str, is_erased: bool) -> bool {
+    match name.to_ascii_lowercase().as_str() {
+        "units.d" => !is_erased,
+        "upgrade.pub" | "cidata.json" | "cidata-2.json" | WAS_INSTALLED => true,
+        _ => false,
+    }
 }
 
 /// The node.yaml of a machine that leaves its cluster. It has no cluster key. The old comments are dropped, too,
@@ -41,10 +69,14 @@ pub fn leaving(current: &[u8]) -> base::Result<String> {
     Ok(text(&inherited::invited(&with_access, current, None)?))
 }
 
+/// The node.yaml of a machine whose disk is given away. The owner's public keys stay, to log in and see the result.
+pub fn erased(current: &[u8]) -> base::Result<String> {
+    leaving(&tree::edit(current, |file| SECRET_KEYS.iter().for_each(|key| tree::remove(file, key)))?)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use config::NodeYaml;
     use k3s_policy::Role;
     use kit::node_yaml::{KEY, OTHER_KEY, SSH_KEY, file};
 
@@ -68,6 +100,22 @@ mod tests {
         assert!(new.login == old.login, "{text}");
         assert!(new.network == old.network, "{text}");
         assert!(new.firewall == old.firewall, "{text}");
+    }
+
+    #[test]
+    fn an_erased_machine_also_loses_the_owners_passwords_and_units() {
+        let current = file(&format!(
+            "login: {{ssh_authorized_keys: {SSH_KEY}, password_hash: '$6$salt$hunter2'}}\n\
+             network: {{mtu: 1400, proxy: 'http://me:hunter2@proxy:3128'}}"
+        ));
+
+        let text = erased(&current).unwrap();
+
+        assert!(!text.contains("hunter2"), "{text}");
+        assert!(text.contains(SSH_KEY), "{text}");
+        assert!(text.contains("1400"), "{text}");
+        assert!(leaves_cluster(&text), "{text}");
+        assert_eq!([stays("units.d", false), stays("units.d", true)], [true, false]);
     }
 
     #[test]

@@ -116,9 +116,7 @@ fn run(paths: &Paths, words: &[&str]) -> Result<(), Failure> {
         ["watchdog"] => watchdog::run(),
         ["watchdog", "--stop"] => watchdog::stop(),
         ["watchdog", "--if-disabled"] => watchdog::disarm_if_disabled(),
-        ["reset", options @ ..] => {
-            reset::run(paths, options.contains(&"--rejoin"), options.contains(&"--yes"), options.contains(&"--force"))
-        }
+        ["reset", options @ ..] => reset::run(paths, options),
         ["new-identity"] => new_identity::run(&Host::new(paths)),
         [name @ ("reboot" | "poweroff" | "halt" | "shutdown"), arguments @ ..] => power::command(name, arguments),
         ["config", rest @ ..] => settings::command(paths, rest),

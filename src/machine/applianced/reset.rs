@@ -16,7 +16,7 @@ use crate::storage::{Display, Storage};
 use appliance::action::Action;
 use appliance::facts::Marker;
 use appliance::power::Urgency;
-use appliance::reset;
+use appliance::reset::{self, Mode};
 use base::logging::reason;
 use base::text::printable;
 use config::disks::{KEPT_DIRECTORIES, LOCAL_PATH_DIRECTORY};
@@ -32,26 +32,31 @@ struct Prepared {
     _locks: (File, File),
 }
 
-/// Performs the command. Nothing changes unless it `is_confirmed`, or the owner agrees at a terminal.
-pub fn run(paths: &Paths, rejoin: bool, is_confirmed: bool, force: bool) -> Result<(), Failure> {
+/// Performs the command. Nothing changes without the option `--yes`, unless the owner agrees at a terminal.
+pub fn run(paths: &Paths, options: &[&str]) -> Result<(), Failure> {
+    let force = options.contains(&"--force");
+    let mode = if options.contains(&"--rejoin") {
+        Mode::Rejoin
+    } else if options.contains(&"--erase") {
+        Mode::Erase
+    } else {
+        Mode::Leave
+    };
     let refused = |cause: base::Error| Failure::failed(format!("unable to reset this machine: {cause}"));
 
-    let mut prepared = prepare(paths, rejoin, force).map_err(refused)?;
-    print_text(&consequences(paths, rejoin))?;
-    if !is_confirmed {
+    let mut prepared = prepare(paths, mode, force).map_err(refused)?;
+    print_text(&consequences(paths, mode))?;
+    if !options.contains(&"--yes") {
         // The locks are released, because the answer may take hours, and an upgrade must not wait for it. The checks
         // are repeated after the answer, because another server may have failed meanwhile.
         drop(prepared);
-        prepared = match confirm("Reset this machine?") {
-            Some(true) => prepare(paths, rejoin, force).map_err(refused)?,
-            Some(false) => return Err(refused("it is not confirmed (nothing was changed)".into())),
-            None => return Err(refused("it is not confirmed; repeat the command with --yes".into())),
-        };
+        confirm("Reset this machine?").map_err(refused)?;
+        prepared = prepare(paths, mode, force).map_err(refused)?;
     }
 
     let Prepared { node_yaml, _locks } = prepared;
     let mut storage = Storage::new(Path::new("/var"), Display::Command, Drivers::default());
-    if let Err(error) = reset::order(node_yaml).iter().try_for_each(|action| storage.perform(action)) {
+    if let Err(error) = reset::order(node_yaml, mode).iter().try_for_each(|action| storage.perform(action)) {
         // An order that was reported as failed must not wipe the machine at some later boot.
         let next = match storage.perform(&Action::RemoveMarker(Marker::Reset)) {
             Ok(()) => "free some space there, and repeat the command",
@@ -66,13 +71,13 @@ pub fn run(paths: &Paths, rejoin: bool, is_confirmed: bool, force: bool) -> Resu
 }
 
 /// Takes the locks, checks that the machine may be wiped, and makes its next node.yaml.
-fn prepare(paths: &Paths, rejoin: bool, force: bool) -> base::Result<Prepared> {
+fn prepare(paths: &Paths, mode: Mode, force: bool) -> base::Result<Prepared> {
     let locks = (lock(paths, "install.lock", "an install")?, lock(paths, "esp.lock", "an upgrade")?);
     if !force {
         let needed = |cause| format!("{cause}; to wipe it even if Kubernetes is lost, add --force");
-        k3s::removal::check_wipe(paths, rejoin).map_err(needed)?;
+        k3s::removal::check_wipe(paths, mode == Mode::Rejoin).map_err(needed)?;
     }
-    Ok(Prepared { node_yaml: next_node_yaml(paths, &disks(paths)?, rejoin)?, _locks: locks })
+    Ok(Prepared { node_yaml: next_node_yaml(paths, &disks(paths)?, mode)?, _locks: locks })
 }
 
 /// The machine's disks, if the next boot is sure to find and to understand the marker that orders the reset.
@@ -100,9 +105,13 @@ fn disks(paths: &Paths) -> base::Result<Disks> {
     Ok(disks)
 }
 
-fn next_node_yaml(paths: &Paths, disks: &Disks, rejoin: bool) -> base::Result<String> {
+fn next_node_yaml(paths: &Paths, disks: &Disks, mode: Mode) -> base::Result<String> {
     let current = crate::settings::reset::current(paths, &disks.config)?;
-    let next = if rejoin { reset::rejoining(&current, &invitation()?) } else { reset::leaving(&current) };
+    let next = match mode {
+        Mode::Rejoin => reset::rejoining(&current, &invitation()?),
+        Mode::Leave => reset::leaving(&current),
+        Mode::Erase => reset::erased(&current),
+    };
     next.map_err(|cause| format!("node.yaml: {cause}; correct it with 'node-agent config edit'").into())
 }
 
@@ -115,7 +124,7 @@ fn invitation() -> base::Result<Zeroizing<Vec<u8>>> {
 }
 
 /// What is lost, what stays, and what the owner has to do afterwards.
-fn consequences(paths: &Paths, rejoin: bool) -> String {
+fn consequences(paths: &Paths, mode: Mode) -> String {
     let mut text = format!(
         "A reset wipes this node's identity, its SSH host key, and all else on its data partition.\n\
          That includes your files in /root, /home, {}.\n",
@@ -135,16 +144,26 @@ fn consequences(paths: &Paths, rejoin: bool) -> String {
             "This server's copy of etcd and its snapshots are lost. Kubernetes needs more than half of its servers.\n";
     }
 
-    text += if rejoin {
-        "The settings and further disks stay. The machine joins its cluster as a new node.\n"
-    } else {
-        "The partition config loses the cluster's key, manifests, images and all other files but units.d and \
-         upgrade.pub.\nnode.yaml keeps only login, network, firewall and kernel_arguments. Further disks keep \
-         their data.\n"
+    text += match mode {
+        Mode::Rejoin => "The settings and further disks stay. The machine joins its cluster as a new node.\n",
+        Mode::Leave => {
+            "The partition config loses the cluster's key, manifests, images and all other files but units.d and \
+             upgrade.pub.\nnode.yaml keeps only login, network, firewall and kernel_arguments. Further disks keep \
+             their data.\n"
+        }
+        Mode::Erase => {
+            "The partition config loses the cluster's key, your units and all other files but upgrade.pub.\n\
+             node.yaml keeps only your SSH keys, network without its proxy, firewall and kernel_arguments. Further \
+             disks keep their data.\n"
+        }
     };
+    if mode != Mode::Rejoin {
+        text += "The machine is unreachable until it has overwritten the data partition: on a hard disk, about two hours \
+                 for each TB.\n";
+    }
 
     if let Ok(node) = Node::load(paths) {
-        let when = if rejoin { "When it has joined" } else { "If this node is still a member" };
+        let when = if mode == Mode::Rejoin { "When it has joined" } else { "If this node is still a member" };
         text += &format!("{when}, run this on another node: node-agent remove {}\n", node.identity.node_id());
     }
     text

@@ -35,7 +35,7 @@ remove_completes_by_itself() {
     volume_on node1 || return
     volume_on node2 || return
     # shellcheck disable=SC2016 # the node's shell expands it
-    on 2 sh -c 'echo $$ >/run/remove.pid && exec node-agent remove node2' >"$said" 2>&1 &
+    on 2 sh -c 'echo $$ >/run/remove.pid && exec node-agent remove node2 --yes' >"$said" 2>&1 &
     within "$generous" grep -q 'is recorded, and goes on' "$said" &&
         grep -q 'will be lost: on-node2, in /srv/photos' "$said" ||
         because "it said: $(cat "$said")" || return

@@ -62,12 +62,13 @@ a_terminal_is_asked_first() {
     local asked
     ! asked=$(echo n | script -qec "$bed_sources/../../images/lab.sh exec 3 node-agent remove node2" /dev/null) &&
         [[ $asked == *'will be lost: db'*'[y/N]'*'nothing was changed'* ]] || because "it said: $asked" || return
+    refuses 'repeat the command with --yes' on 3 node-agent remove node2 --json </dev/null || return
     refuses 'not being removed' on 1 node-agent remove --cancel node2 || return
     db_runs
 }
 
 the_address_moves_before_the_drain() {
-    on 3 node-agent remove node2 >"$said" 2>&1 &
+    on 3 node-agent remove node2 --yes >"$said" 2>&1 &
     # The waits in this file are shorter than the five minutes after which the server would check anyway.
     eventually 120 cordon_is true || because "it said: $(cat "$said")" || return
     holds_address 3 "$virtual_ip" &&
@@ -97,7 +98,7 @@ an_earlier_record_removes_nothing() {
 }
 
 no_pod_outlives_its_node() {
-    on 3 node-agent remove node2 --json | jq -e '.state == "removed" and .lost_volumes[0].name == "db"' || return
+    on 3 node-agent remove node2 --json --yes | jq -e '.state == "removed" and .lost_volumes[0].name == "db"' || return
     ! db_runs || return
     ! web_pids 2 || return
     refuses NotFound kube get node node2 || return
@@ -109,7 +110,7 @@ a_foreign_finalizer_is_named() {
     local line
     kube patch node node3 -p 'metadata: {finalizers: [example.com/disks]}' || return
     bed_kill 3 || return
-    on 1 node-agent remove node3 >"$said" 2>&1 &
+    on 1 node-agent remove node3 --yes >"$said" 2>&1 &
     line=$(eventually "$generous" agent_prints 1 status 'the finalizer example.com/disks holds the Node node3') ||
         because "it said: $(cat "$said")" || return
     on 1 sh -c "k3s kubectl ${line##*k3s kubectl }" || return

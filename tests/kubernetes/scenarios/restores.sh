@@ -60,16 +60,16 @@ all_disks() {
     rm -rf "$LAB_STATE/node4" || return
     new_node 2 || return
     lay_postgresql 2 || return
-    on 2 node-agent restore node2 || return
+    on 2 node-agent restore node2 --yes || return
     new_node 1 || return
-    on 1 node-agent restore node1 || return
+    on 1 node-agent restore node1 --yes || return
     eventually "$generous" agent_prints 1 status 'no server of k3s is alive.*restore node1 --new-cluster' || return
     ! kube get nodes || return
 
-    on 1 node-agent restore node1 --new-cluster || return
+    on 1 node-agent restore node1 --yes --new-cluster || return
     eventually "$generous" is_ready 1 || return
     new_node 3 || return
-    on 3 node-agent restore node3 || return
+    on 3 node-agent restore node3 --yes || return
     rows_are_back 1234 1 || return
     eventually "$generous" on 3 node-agent status --check || return
     is_one_of_three 1 || return

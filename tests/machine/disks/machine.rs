@@ -135,8 +135,8 @@ impl Machine {
     }
 
     /// Runs `node-agent reset`, without the reboot.
-    pub fn reset(&mut self, node_yaml: &str) -> Result<(), String> {
-        reset::order(node_yaml.to_owned()).iter().try_for_each(|action| self.attempt(action))
+    pub fn reset(&mut self, node_yaml: &str, mode: reset::Mode) -> Result<(), String> {
+        reset::order(node_yaml.to_owned(), mode).iter().try_for_each(|action| self.attempt(action))
     }
 
     fn guids(&mut self) -> NewGuids {
@@ -206,6 +206,10 @@ impl Machine {
             }
             Action::RereadPartitions(disk) if self.mounted == Some(self.device(disk)) => return Err("busy".to_owned()),
             Action::RereadPartitions(disk) => self.read_partitions(self.device(disk)),
+            Action::Overwrite(device, _) => {
+                let (disk, _) = self.partition(device)?;
+                self.write(disk, vec![Write::Superblock(None), Write::Discard, Write::Zeros]);
+            }
             Action::Format(device) => {
                 let (disk, bytes) = self.partition(device)?;
                 self.write(disk, vec![Write::Discard, Write::Groups, Write::Superblock(Some(bytes))]);

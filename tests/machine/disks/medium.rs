@@ -51,6 +51,8 @@ pub enum Write {
     Superblock(Option<u64>),
     /// mke2fs destroys the old file system.
     Discard,
+    /// The free blocks are overwritten.
+    Zeros,
     /// mke2fs writes the groups and the journal.
     Groups,
     Create(String),
@@ -125,6 +127,7 @@ impl Medium {
                 self.is_formatted = *write == Write::Groups;
                 self.freed.extend(std::mem::take(&mut self.files).into_values());
             }
+            Write::Zeros => self.freed.clear(),
             Write::Create(name) => drop(self.files.insert(name, String::new())),
             Write::Content(name, text) => drop(self.files.entry(name).and_modify(|old| *old = text)),
             Write::Rename(from, to) => {

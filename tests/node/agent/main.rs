@@ -11,6 +11,7 @@ mod node_yaml_docs;
 mod node_yaml_edits;
 mod page;
 mod refusal_docs;
+mod secrets;
 mod shared_config;
 mod shells;
 mod signers;

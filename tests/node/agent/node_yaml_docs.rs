@@ -117,6 +117,7 @@ fn the_page_has_the_defaults_of_the_parser() {
 fn the_examples_are_valid_and_show_every_key() {
     let mut unshown = BTreeSet::from_iter(leaves(""));
     for example in examples(PAGE) {
+        let example = example.replace("PASTE-THE-CLUSTER-KEY", crate::KEY).replace("PASTE-ANOTHER-KEY", crate::KEY);
         assert_eq!(joined(&NodeYaml::parse(example.as_bytes()).mistakes), "", "{example}");
         let file = tree::parse(example.as_bytes()).expect("YAML");
         unshown.retain(|key| !has(&file, &key.split('.').collect::<Vec<_>>()));

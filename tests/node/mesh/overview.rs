@@ -187,7 +187,10 @@ fn the_archive_for_a_bug_report_has_no_key_in_any_encoding() {
 
     let path = root.join("report.tar");
     let name = path.to_str().expect("text");
-    assert_eq!(cluster.run(1, &["support", name]), format!("{name}\n"));
+    let (_, without_apps, _) = cluster[1].cli(&["support", "-"]);
+    assert!(without_apps.contains("cluster-os/node-agent.log"));
+    assert!(!without_apps.contains("db.log"));
+    assert_eq!(cluster.run(1, &["support", "--all-logs", name]), format!("{name}\n"));
     kit::assert_contains(cluster.refused(1, &["support", name]), "name another file");
     assert_eq!(fs::metadata(&path).expect("the archive").permissions().mode() & 0o777, 0o600);
 

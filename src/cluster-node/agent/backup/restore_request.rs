@@ -203,8 +203,8 @@ fn prepare(
     {
         warn!("a node with another key is at {address}, where {0} was; make sure that {0} is off", request.name);
     }
-    if !request.is_confirmed && confirm(&format!("Make this node the successor of {}?", request.name)) == Some(false) {
-        bail!("it is not confirmed");
+    if !request.is_confirmed {
+        confirm(&format!("Make this node the successor of {}?", request.name))?;
     }
 
     // The newest backup of each other node is recorded, so that the first run notices a predecessor that still makes

@@ -105,18 +105,9 @@ pub(super) enum Command {
     /// Wipe this machine's data and keys.
     ///
     /// Shows what would be lost, and asks at a terminal. Then the machine reboots, and wipes its identity, the
-    /// cluster's keys and its data partition. Its logins, its network settings and further disks stay.
-    Reset {
-        /// Join the same cluster again, as a new node.
-        #[arg(long)]
-        rejoin: bool,
-        /// Do not ask. Without a terminal, nothing is wiped unless this is given.
-        #[arg(long)]
-        yes: bool,
-        /// Reset a server of k3s even if the other servers need it, or are unreachable.
-        #[arg(long)]
-        force: bool,
-    },
+    /// cluster's keys and its data partition. Its logins, its network settings and further disks stay. Unless it
+    /// rejoins, it reads the whole partition to clear old secrets, which takes hours on a large hard disk.
+    Reset(ResetArgs),
     /// Keep the peers of wg0 up to date.
     ///
     /// Runs until it is stopped. Makes each member of gossip with a valid record a peer of wg0, follows changes of the
@@ -235,13 +226,16 @@ pub(super) enum Command {
     Metrics,
     /// Write an archive for a bug report.
     ///
-    /// Writes a tar file with the status, the ends of the logs, and the configuration, and prints its path. Keys,
-    /// tokens and passwords are removed, also from the logs, and so is every word that looks like a key. Names,
-    /// addresses and the other lines of your services stay, so read the archive before you publish it.
+    /// Writes a tar file with the status, the configuration, and the ends of the logs of the node's own units, and
+    /// prints its path. Keys, tokens and passwords are removed, also from the logs, and so is every word that looks like
+    /// a key. Names and addresses stay, so read the archive before you publish it.
     Support {
         /// A new file, or '-' for standard output; default: clusteros-support-TIME.tar.
         #[arg(value_hint = ValueHint::FilePath)]
         file: Option<PathBuf>,
+        /// Add the logs of your own units, whose secrets the command cannot recognize.
+        #[arg(long)]
+        all_logs: bool,
     },
     /// Print the configuration of a new node.
     ///
@@ -503,6 +497,23 @@ fn node_name(text: &str) -> Result<String, String> {
 }
 
 #[derive(Debug, Args)]
+pub(super) struct ResetArgs {
+    /// Join the same cluster again, as a new node.
+    #[arg(long)]
+    pub rejoin: bool,
+    /// For a disk that you give away: overwrite every block of the data partition, and also drop your units, the
+    /// login's password and the proxy.
+    #[arg(long, conflicts_with = "rejoin")]
+    pub erase: bool,
+    /// Do not ask. Without a terminal, nothing is wiped unless this is given.
+    #[arg(long)]
+    pub yes: bool,
+    /// Reset a server of k3s even if the other servers need it, or are unreachable.
+    #[arg(long)]
+    pub force: bool,
+}
+
+#[derive(Debug, Args)]
 pub(super) struct RestoreArgs {
     /// The name of the lost node.
     #[arg(required_unless_present_any = ["volume", "cancel"], value_parser = node_name)]
@@ -523,7 +534,7 @@ pub(super) struct RestoreArgs {
     /// Give up the files that the restore of a node has not brought yet. The rest of that restore goes on.
     #[arg(long, conflicts_with_all = ["name", "volume", "from", "at"])]
     pub cancel: bool,
-    /// Do not ask at a terminal.
+    /// Do not ask. Without a terminal, no node is restored unless this is given.
     #[arg(long)]
     pub yes: bool,
 }
@@ -542,7 +553,7 @@ pub(super) struct RemoveArgs {
     /// Change the key even if most members are absent.
     #[arg(long, conflicts_with = "cancel")]
     pub force: bool,
-    /// Do not ask at a terminal before local volumes are lost.
+    /// Do not ask. Without a terminal, no local volume is lost unless this is given.
     #[arg(long)]
     pub yes: bool,
     /// As JSON.
@@ -626,6 +637,9 @@ pub(super) struct UpgradeArgs {
     #[arg(long, value_name = "NAME", requires = "now", value_parser = lossy_text(), allow_hyphen_values = true)]
     #[arg(conflicts_with_all = ["file", "all", "confirm"])]
     pub only: Option<String>,
+    /// With --now: do not ask. Without a terminal, all machines get an untried or blocked release only with this.
+    #[arg(long, requires = "now", conflicts_with_all = ["file", "all", "confirm"])]
+    pub yes: bool,
     /// As a unit: mark a new image good once its checks pass, or reboot after SECONDS; default: 600.
     #[arg(long, value_name = "SECONDS", num_args = 0..=1, require_equals = true, default_missing_value = "")]
     #[arg(value_parser = |text: &str| seconds_or(text, DEFAULT_TRIAL_TIMEOUT))]

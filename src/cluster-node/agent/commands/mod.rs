@@ -79,7 +79,7 @@ pub fn run(words: Vec<OsString>, build: &str) -> Result<(), Failure> {
         Command::Install { disk, erase } => install::install(paths, disk.as_slice(), erase),
         Command::Rollback => upgrade::rollback(host),
         Command::NewIdentity => new_identity::new_identity(host),
-        Command::Reset { rejoin, yes, force } => reset::reset(host, rejoin, yes, force),
+        Command::Reset(args) => reset::reset(host, &args),
         Command::Start => event_loop::start(paths),
         Command::K3s(args) if args.down => k3s::down(host),
         Command::K3s(args) if args.clear => k3s::clear(paths),
@@ -111,7 +111,7 @@ pub fn run(words: Vec<OsString>, build: &str) -> Result<(), Failure> {
         }
         Command::Restore(args) => restore::command(host, &args),
         Command::Metrics => metrics::print(host),
-        Command::Support { file } => support::write(host, file.as_deref()),
+        Command::Support { file, all_logs } => support::write(host, file.as_deref(), all_logs),
         Command::Kubeconfig { mesh } => k3s::kubeconfig(paths, mesh),
         Command::Etcd(args) => match args.action {
             arguments::EtcdAction::Save => k3s::etcd::save(paths, args.file.as_deref()),
@@ -131,7 +131,9 @@ pub fn run(words: Vec<OsString>, build: &str) -> Result<(), Failure> {
         Command::Expel { name: Some(name), force, json, .. } => expel::expel(host, &name, force, json),
         Command::Expel { name: None, dry_run, force, json, .. } => expel::expel_left(host, dry_run, force, json),
         Command::Upgrade(UpgradeArgs { confirm: Some(timeout), .. }) => upgrade::confirm(paths, timeout),
-        Command::Upgrade(args) if args.now => upgrade::channel::install_now(host, &args.without, args.only.as_deref()),
+        Command::Upgrade(args) if args.now => {
+            upgrade::channel::install_now(host, &args.without, args.only.as_deref(), args.yes)
+        }
         Command::Upgrade(args) if args.channel => upgrade::channel::follow(host),
         Command::Upgrade(args) if args.all => {
             rollout::all(paths, &Vec::from_iter(args.file.into_iter().chain(args.more)), &args.without)

@@ -229,14 +229,13 @@ fn away_members(progress: &Progress, leaving: &[NodeId]) -> Vec<String> {
     away.map(|node| printable(&node.name)).collect()
 }
 
-/// Names the volumes before the removal is recorded. Fails if the owner is asked, and does not agree.
+/// Names the volumes before the removal is recorded. Fails unless the owner agrees to lose them.
 fn confirm_loss(volumes: &[LocalVolume], name: &str, args: &RemoveArgs) -> base::Result<()> {
     volumes.iter().for_each(|volume| warn!("this local volume will be lost: {}", describe(volume)));
-    let must_ask = !volumes.is_empty() && !args.yes && !args.json;
-    if must_ask && confirm(&format!("Remove {}, and lose that data?", printable(name))) == Some(false) {
-        return Err(unchanged("it is not confirmed"));
+    if volumes.is_empty() || args.yes {
+        return Ok(());
     }
-    Ok(())
+    confirm(&format!("Remove {}, and lose that data?", printable(name)))
 }
 
 fn unchanged(cause: impl std::fmt::Display) -> base::Error {

@@ -4,10 +4,11 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
 
+use super::arguments::ResetArgs;
 use node::{Failure, Host};
 
 /// Executes `applianced`. Returns only if it fails.
-pub fn reset(host: &Host, rejoin: bool, yes: bool, force: bool) -> Result<(), Failure> {
+pub fn reset(host: &Host, args: &ResetArgs) -> Result<(), Failure> {
     // With `--root`, the user does not mean the machine that runs the command.
     if !host.is_machine() || host.paths.resolve(Path::new("/")) != Path::new("/") {
         let text = "unable to reset this node: it did not boot from clusteros.img; run 'node-agent remove NAME' on \
@@ -18,7 +19,8 @@ pub fn reset(host: &Host, rejoin: bool, yes: bool, force: bool) -> Result<(), Fa
 
     let mut command = Command::new("/usr/bin/applianced");
     command.arg("reset");
-    for (option, is_given) in [("--rejoin", rejoin), ("--yes", yes), ("--force", force)] {
+    let options = [("--rejoin", args.rejoin), ("--erase", args.erase), ("--yes", args.yes), ("--force", args.force)];
+    for (option, is_given) in options {
         if is_given {
             command.arg(option);
         }

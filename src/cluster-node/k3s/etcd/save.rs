@@ -18,7 +18,7 @@ use base::text::printable;
 use config::Config;
 use k3s_policy::snapshot::{Defect, Verifier};
 use k3s_policy::token::Token;
-use node::{Failure, Paths, clock, files, print_text, run};
+use node::{Failure, Paths, clock, files, print_text, restrict_stdout, run};
 
 const SNAPSHOT_DIR: &str = "/var/lib/rancher/k3s/server/db/snapshots";
 const DATABASE: &str = "/var/lib/rancher/k3s/server/db/etcd/member/snap/db";
@@ -48,7 +48,10 @@ pub fn save(paths: &Paths, file: Option<&Path>) -> Result<(), Failure> {
         |to: &mut dyn Write| copy_file(&saved, to, &token).map_err(|error| reason(&error))?.context(saved.display());
     let result = match file {
         None => copy(&mut io::sink()),
-        Some(_) if is_stdout => copy(&mut io::stdout().lock()),
+        Some(_) if is_stdout => {
+            restrict_stdout();
+            copy(&mut io::stdout().lock())
+        }
         Some(file) => write_new(file, copy).context(file.display()),
     };
 

@@ -10,11 +10,11 @@ use base64::engine::general_purpose::STANDARD;
 use log::{info, warn};
 use zeroize::Zeroizing;
 
-use super::{expelled, membership_file, seeds, serf_config};
+use super::{expelled, membership_file, node_restore, seeds, serf_config};
 use crate::files::{self, Location};
 use crate::{Failure, Paths, failure};
 use cluster::membership::{Configured, Secret, Stored};
-use config::Config;
+use config::{Config, published};
 use mesh::Keyring;
 
 const DAMAGE_ADVICE: &str = "move it away, and it is made anew from the last key of the cluster (nothing was changed)";
@@ -25,6 +25,11 @@ const REWRITE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Reads the keyring; `None` if there is no file. A damaged file is an error and is not changed.
 pub fn read(path: &Path) -> Result<Option<Keyring>, Failure> {
     Ok(keys(path)?.map(|keys| keyring(&keys)))
+}
+
+/// Whether gossip accepts a key that the manual has printed.
+pub fn has_published_key(paths: &Paths) -> bool {
+    keys(&paths.keyring()).ok().flatten().is_some_and(|keys| keys.iter().any(|key| published::is_key(key)))
 }
 
 /// Converts the keys of the file to the mesh's keyring, which leaves out duplicates and keys beyond the maximum number.
@@ -134,6 +139,16 @@ pub fn ensure(paths: &Paths, config: &Config, made_of: Option<String>) -> Result
         }
         _ => None,
     };
+
+    // A restored node goes on with the cluster of its predecessor, whatever its key.
+    let is_new_cluster =
+        verdict == Some(Configured::New) || (verdict.is_none() && held_keys.is_none() && stored.is_none());
+    if is_new_cluster && published::is_configured(config) && node_restore::unfinished(paths).is_none() {
+        return Err(Failure::configuration(format!(
+            "unable to use the configured key: everybody knows it, because it was an example in the manual; {}",
+            published::ADVICE
+        )));
+    }
 
     let held = held_keys.map(|keys| keyring(&keys));
     match (verdict, held, stored) {

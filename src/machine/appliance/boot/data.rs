@@ -3,10 +3,10 @@
 use std::fmt::Display;
 
 use super::state::{Boot, DataPhase, Outcome};
-use crate::action::{Action, Step, write_table};
+use crate::action::{Action, Blocks, Step, write_table};
 use crate::facts::{DataArea, Disk, Facts};
 use crate::gpt::Copy;
-use crate::layout::{DATA, DATA_NAME, ESP, Table, UNFORMATTED_NAME};
+use crate::layout::{CLEARING_NAME, DATA, DATA_NAME, ERASING_NAME, ESP, Table, UNFORMATTED_NAME};
 use findings::{Finding, Kind, Severity, key_of};
 
 /// The partition grows if more than this number of sectors is unused behind it.
@@ -55,6 +55,14 @@ impl Boot {
                 self.fail_partitioning(disk, cause)
             }
             (DataPhase::AddPartition, Ok(())) => self.fail_partitioning(disk, "it does not keep what is written to it"),
+            (DataPhase::Overwrite, result) => {
+                if let Err(cause) = result {
+                    let advice = "destroy the disk rather than give it away";
+                    let text = format!("the reset could not overwrite all of {data_name}: {cause}; {advice}");
+                    self.warn("the-reset-could-not-overwrite-the-data", text);
+                }
+                self.format(disk)
+            }
             (DataPhase::Format, Ok(())) => self.step(DataPhase::Check, vec![Action::Check(data)]),
             (DataPhase::Check, Ok(())) => self.grow(disk),
             (DataPhase::Check, Err(cause)) => {
@@ -120,22 +128,33 @@ impl Boot {
                 self.change_table(disk, table, DataPhase::AddPartition, format!("repairing the GPT of {name}"))
             }
             Some(partition) if partition.name == DATA_NAME => self.step(DataPhase::Check, vec![Action::Check(data)]),
-            Some(partition) if partition.name == UNFORMATTED_NAME => {
-                let mut named = table.clone();
-                named.partitions.entry(DATA).and_modify(|partition| DATA_NAME.clone_into(&mut partition.name));
-                match write_table(disk, &named) {
-                    Ok(rename) => {
-                        let format = vec![Action::Format(data), Action::Flush(disk.path.clone())];
-                        self.step(DataPhase::Format, [format, rename].concat())
-                    }
-                    Err(cause) => self.fail_partitioning(disk, cause),
-                }
-            }
+            Some(partition) if partition.name == UNFORMATTED_NAME => self.format(disk),
+            Some(partition) if partition.name == CLEARING_NAME => self.overwrite(disk, Blocks::Used),
+            Some(partition) if partition.name == ERASING_NAME => self.overwrite(disk, Blocks::All),
             Some(_) => {
                 let cause = format!("{} is there, and is not named {DATA_NAME}", data.display());
                 let advice = "give it that name again if it has this node's data, or else delete it";
                 self.run_from_memory(disk, format!("unable to make a partition for data: {cause}; {advice}"))
             }
+        }
+    }
+
+    fn overwrite(&mut self, disk: &Disk, blocks: Blocks) -> Step<Outcome> {
+        let data = disk.partition_path(DATA);
+        let announcement = Action::Announce(format!("overwriting the data on {}", data.display()));
+        let flush = Action::Flush(disk.path.clone());
+        self.step(DataPhase::Overwrite, vec![announcement, Action::Overwrite(data, blocks), flush])
+    }
+
+    fn format(&mut self, disk: &Disk) -> Step<Outcome> {
+        let Some(mut named) = disk.table().cloned() else { return self.fail_partitioning(disk, "it has lost its GPT") };
+        named.partitions.entry(DATA).and_modify(|partition| DATA_NAME.clone_into(&mut partition.name));
+        match write_table(disk, &named) {
+            Ok(rename) => {
+                let format = vec![Action::Format(disk.partition_path(DATA)), Action::Flush(disk.path.clone())];
+                self.step(DataPhase::Format, [format, rename].concat())
+            }
+            Err(cause) => self.fail_partitioning(disk, cause),
         }
     }
 

@@ -104,6 +104,7 @@ impl Boot {
 pub(super) enum DataPhase {
     RestoreTable,
     AddPartition,
+    Overwrite,
     Format,
     Check,
     Grow,
@@ -134,6 +135,6 @@ pub(super) enum WipePhase {
     Marker,
     /// Overwrites the node's secrets.
     Secrets,
-    /// Gives the data partition the GPT name of an unformatted one.
-    Table,
+    /// Gives the data partition this GPT name, which orders the remaining steps.
+    Table(&'static str),
 }

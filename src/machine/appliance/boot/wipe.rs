@@ -1,14 +1,18 @@
 //! The part of the boot that performs `node-agent reset`.
 //!
-//! A marker on the data partition makes the next boot repeat the steps after a power cut. Formatting destroys that
-//! marker, so the partition first gets the GPT name of an unformatted one. From then on the boot is like a first boot.
+//! A marker on the data partition makes the next boot repeat the steps after a power cut. Overwriting and formatting
+//! destroy that marker, so the partition first gets a GPT name that orders them. The rest is like a first boot.
+//!
+//! Each secret file that was ever replaced may have left a copy in any free block. So a machine that leaves its cluster
+//! overwrites the whole partition. One that rejoins keeps those secrets anyway.
 
 use std::fmt::Display;
 
 use super::state::{Boot, Outcome, Phase, WipePhase};
 use crate::action::{Action, Step, write_table};
 use crate::facts::{Disk, Facts, Marker};
-use crate::layout::{CONFIG, DATA, UNFORMATTED_NAME};
+use crate::layout::{CLEARING_NAME, CONFIG, DATA, ERASING_NAME, UNFORMATTED_NAME};
+use crate::reset::leaves_cluster;
 use findings::{Finding, Kind, Severity};
 
 impl Boot {
@@ -50,21 +54,21 @@ impl Boot {
                     let text = format!("the reset could not overwrite the old keys: {cause}; expel the old node");
                     self.problems.push(Finding::from_message(Severity::Warning, Kind::Disk, key, text));
                 }
-                self.name_unformatted(disk)
+                self.name_partition(disk, next_name(facts))
             }
-            (WipePhase::Table, Ok(())) if disk.partition(DATA).is_some_and(|data| data.name == UNFORMATTED_NAME) => {
+            (WipePhase::Table(name), Ok(())) if disk.partition(DATA).is_some_and(|data| data.name == name) => {
                 self.prepare_data(disk)
             }
-            (WipePhase::Table, Ok(())) => self.interrupt_reset("the disk does not keep what is written to it"),
-            (WipePhase::Marker | WipePhase::Table, Err(cause)) => self.interrupt_reset(cause),
+            (WipePhase::Table(_), Ok(())) => self.interrupt_reset("the disk does not keep what is written to it"),
+            (WipePhase::Marker | WipePhase::Table(_), Err(cause)) => self.interrupt_reset(cause),
         }
     }
 
-    fn name_unformatted(&mut self, disk: &Disk) -> Step<Outcome> {
+    fn name_partition(&mut self, disk: &Disk, name: &'static str) -> Step<Outcome> {
         let Some(mut table) = disk.table().cloned() else { return self.interrupt_reset("the disk has lost its GPT") };
-        table.partitions.entry(DATA).and_modify(|partition| UNFORMATTED_NAME.clone_into(&mut partition.name));
+        table.partitions.entry(DATA).and_modify(|partition| name.clone_into(&mut partition.name));
         match write_table(disk, &table) {
-            Ok(writes) => self.perform(Phase::Wipe(WipePhase::Table), [vec![Action::Unmount], writes].concat()),
+            Ok(writes) => self.perform(Phase::Wipe(WipePhase::Table(name)), [vec![Action::Unmount], writes].concat()),
             Err(cause) => self.interrupt_reset(cause),
         }
     }
@@ -80,5 +84,16 @@ impl Boot {
     pub(super) fn interrupt_reset(&mut self, cause: impl Display) -> Step<Outcome> {
         let cause = format!("unable to complete the reset: {cause}; the next boot tries again");
         self.end_in_memory(cause, vec![Action::Unmount])
+    }
+}
+
+/// The GPT name that orders the rest of the reset which the markers describe.
+fn next_name(facts: &Facts) -> &'static str {
+    if facts.markers.contains_key(&Marker::Erase) {
+        ERASING_NAME
+    } else if facts.markers.get(&Marker::Wiping).is_none_or(|node_yaml| leaves_cluster(node_yaml)) {
+        CLEARING_NAME
+    } else {
+        UNFORMATTED_NAME
     }
 }

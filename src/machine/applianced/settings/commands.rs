@@ -131,7 +131,7 @@ fn apply(paths: &Paths, name: &str, content: &[u8], timeout: Duration, is_forced
     let mirrored = state.with_copies(content).map(Zeroizing::new);
     let content = mirrored.as_deref().map_or(content, Vec::as_slice);
 
-    let addresses = health::addresses::try_new(paths, state.effective(), &state.effective_with(content), is_forced)?;
+    let addresses = health::addresses::try_new(paths, state.effective(), &state.effective_with(content))?;
     let difference = Difference::between(&state.effective_with(state.confirmed()), &state.effective_with(content));
     let working = traffic::working(paths, &state, &difference);
     if difference.changes_network() && !difference.effects.contains(&Effect::K3s) && !is_forced {

@@ -7,8 +7,7 @@ use std::path::Path;
 use zeroize::Zeroizing;
 
 use super::partition::{Partition, explain};
-use appliance::reset::{WAS_INSTALLED, stays};
-use config::NodeYaml;
+use appliance::reset::{WAS_INSTALLED, leaves_cluster, stays};
 use node::Paths;
 use node::files::{self, Location};
 use node::machine::config_state::{Lock, failure};
@@ -31,14 +30,13 @@ pub fn current(paths: &Paths, device: &Path) -> base::Result<Zeroizing<Vec<u8>>>
 }
 
 /// Erases the files of the old cluster, and stores `node_yaml`. The boot repeats all of it after a power cut.
-pub fn reset(device: &Path, node_yaml: &str, was_installed: bool) -> io::Result<()> {
+pub fn reset(device: &Path, node_yaml: &str, was_installed: bool, is_erased: bool) -> io::Result<()> {
     let lock = Lock::take(&Paths::new("/".into()))?;
     let partition = Partition::open_writable(&lock, device)?;
-    let leaves_cluster = NodeYaml::parse(node_yaml.as_bytes()).missing_key().is_some();
-    if leaves_cluster {
+    if leaves_cluster(node_yaml) {
         remove_filler(&partition)?;
         let entries: Vec<_> = fs::read_dir(partition.path(""))?.collect::<io::Result<_>>()?;
-        for entry in entries.iter().filter(|entry| !stays(&entry.file_name().to_string_lossy())) {
+        for entry in entries.iter().filter(|entry| !stays(&entry.file_name().to_string_lossy(), is_erased)) {
             if entry.file_type()?.is_dir() {
                 fs::remove_dir_all(entry.path())?;
             } else {

@@ -1,7 +1,7 @@
-//! Finds, reads and copies whole disks.
+//! Finds, reads, copies and overwrites whole disks.
 
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, Seek, SeekFrom};
 use std::os::fd::AsFd;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
@@ -12,7 +12,7 @@ use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 
 use super::progress::{Display, Progress};
 use crate::drivers::entries;
-use appliance::action::Range;
+use appliance::action::{Blocks, Range};
 use appliance::data::emptiness::{self, Bytes};
 use appliance::facts::Disk;
 use appliance::layout::SECTOR_BYTES;
@@ -22,6 +22,10 @@ use base::logging::reason;
 const NO_DISKS: [&str; 8] = ["loop", "ram", "zram", "sr", "fd", "dm-", "md", "mtd"];
 /// A copy is flushed after each such part, so that its progress is that of the disk.
 const COPY_BYTES: u64 = 4 << 20;
+/// The unit in which [`overwrite`] reads, compares and writes.
+const OVERWRITE_BYTES: u64 = 1 << 20;
+/// [`overwrite`] flushes after this much, so that its progress is that of the disk.
+const FLUSH_BYTES: u64 = 256 << 20;
 /// How often, and how far apart, a busy partition table is read again.
 const REREAD_ATTEMPTS: u32 = 20;
 const REREAD_INTERVAL: Duration = Duration::from_millis(100);
@@ -124,4 +128,54 @@ pub fn copy(from: &Path, to: &Path, ranges: &[Range], display: Display) -> io::R
         }
     }
     Ok(())
+}
+
+/// Makes `device` all zeros. A bad block does not end the work: the first error is returned at the end.
+pub fn overwrite(device: &Path, blocks: Blocks, display: Display) -> io::Result<()> {
+    let mut file = File::options().read(true).write(true).open(device)?;
+    let total = file.seek(SeekFrom::End(0))?;
+    let mut progress = Progress::new(display, total);
+    let mut zeros = Vec::new();
+    let mut buffer = Vec::new();
+    let mut result = Ok(());
+
+    for start in (0..total).step_by(OVERWRITE_BYTES as usize) {
+        let end = total.min(start + OVERWRITE_BYTES);
+        zeros.resize((end - start) as usize, 0);
+        buffer.resize(zeros.len(), 0);
+
+        let is_clean = blocks == Blocks::Used && file.read_exact_at(&mut buffer, start).is_ok() && buffer == zeros;
+        if !is_clean {
+            result = result.and(file.write_all_at(&zeros, start));
+        }
+        if end.is_multiple_of(FLUSH_BYTES) || end == total {
+            result = result.and(file.sync_data());
+            progress.show(end);
+        }
+    }
+    result
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::MetadataExt;
+
+    use super::*;
+
+    #[test]
+    fn every_byte_becomes_zero_and_only_an_erase_fills_a_sparse_disk() {
+        let total = 20 * OVERWRITE_BYTES + 512;
+        for blocks in [Blocks::Used, Blocks::All] {
+            let disk = tempfile::NamedTempFile::new().unwrap();
+            for offset in [0, 3 * OVERWRITE_BYTES - 3, total - 6] {
+                disk.as_file().write_all_at(b"secret", offset).unwrap();
+            }
+
+            overwrite(disk.path(), blocks, Display::Command).unwrap();
+
+            assert!(fs::read(disk.path()).unwrap() == vec![0; total as usize], "{blocks:?}");
+            let allocated = disk.as_file().metadata().unwrap().blocks() * 512;
+            assert_eq!(allocated >= total, blocks == Blocks::All, "{blocks:?}: {allocated}");
+        }
+    }
 }

@@ -91,6 +91,7 @@ impl Storage {
             Action::CopyRanges(from, to, ranges) => block::copy(from, to, ranges, self.display)?,
             Action::Flush(disk) => File::open(disk)?.sync_all()?,
             Action::RereadPartitions(disk) => block::reread_partitions(disk)?,
+            Action::Overwrite(device, blocks) => block::overwrite(device, *blocks, self.display)?,
             Action::Format(device) => {
                 succeed(tool("mke2fs", &["-q", "-F", "-t", "ext4", "-m", "1", "-L", "data"], device)?)?
             }
@@ -116,7 +117,8 @@ impl Storage {
             Action::RemoveMarker(name) => files::ignore_missing(fs::remove_file(marker(name)))?,
             Action::OverwriteSecrets => data::overwrite_secrets(&self.data)?,
             Action::ResetConfig(device, node_yaml) => {
-                crate::settings::reset::reset(device, node_yaml, self.data.join(INSTALLED).exists())?
+                let was_installed = self.data.join(INSTALLED).exists();
+                crate::settings::reset::reset(device, node_yaml, was_installed, marker(&Marker::Erase).exists())?
             }
             Action::UseUpErase(device) => stick::use_up_erase(&Paths::new("/".into()), device)?,
             Action::RecordInstall(device, node) => {

@@ -108,7 +108,7 @@ fn a_barred_release_stays_in_the_status_with_a_command_that_installs_it() {
 }
 
 #[test]
-fn a_single_upgraded_machine_soaks_and_upgrading_the_rest_early_gives_a_warning() {
+fn a_single_upgraded_machine_soaks_and_upgrading_the_rest_early_needs_consent() {
     need!(no_machines());
     let site = Site::new();
     let channel = site.channel("3d").replace("soak: 0s", "soak: 1h").replace("* * * * *", "0 0 29 2 *");
@@ -125,7 +125,11 @@ fn a_single_upgraded_machine_soaks_and_upgrading_the_rest_early_gives_a_warning(
     assert_eq!(machines.each_ref().map(Machine::version), ["1", "2"]);
     eventually("the soak", || second.status().contains("this image soaks"));
 
-    let _command = first.spawn("exec node-agent upgrade --channel --now");
+    let (code, _, error) = first.shell("node-agent upgrade --channel --now");
+    assert_eq!(code, Some(1), "{error}");
+    assert!(error.contains("(nothing was changed); without a terminal, repeat the command with --yes"), "{error}");
+
+    let _command = first.spawn("exec node-agent upgrade --channel --now --yes");
     first.await_settled_on("2");
     assert!(first.console().contains("no machine has soaked 2"), "{}", first.console());
 }

@@ -74,7 +74,7 @@ fn an_outage_during_the_soak_bars_no_release_and_the_owner_need_not_wait_for_the
     machine.await_settled_on("1");
     kit::assert_lacks(machine.run("cat /var/lib/cluster-os/upgrade-ledger.json"), r#""barred":["2"]"#);
 
-    let _command = machine.spawn("exec node-agent upgrade --channel --now");
+    let _command = machine.spawn("exec node-agent upgrade --channel --now --yes");
     machine.await_settled_on("2");
     assert_eq!(machine.boots(), ["1", "2", "1", "2"]);
 }

@@ -15,7 +15,7 @@ use config::{NodeYaml, joined, value};
 use node::machine::config_state;
 use node::state::config_file;
 use node::state::config_summary::{summary, unreadable};
-use node::{Failure, Host, Paths, files, print_text};
+use node::{Failure, Host, Paths, files, print_text, restrict_stdout};
 use render::columns::table;
 use source::{name_of, open};
 use upkeep::settings::origins;
@@ -130,7 +130,10 @@ fn print_value(paths: &Paths, query: Query, source: Option<&OsStr>) -> Result<()
         }
         Query::K3s => vec![file.config.is_k3s_enabled().to_string()],
         Query::SshKeys => file.login.keys.clone(),
-        Query::PasswordHash => file.login.password_hash.iter().map(|hash| hash.to_string()).collect(),
+        Query::PasswordHash => {
+            restrict_stdout();
+            file.login.password_hash.iter().map(|hash| hash.to_string()).collect()
+        }
     };
 
     for line in &lines {

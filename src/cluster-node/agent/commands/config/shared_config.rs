@@ -13,7 +13,7 @@ use node::machine::config_editor::{self, refusal};
 use node::machine::config_state::{self, Lock};
 use node::machine::{appliance_status, shared_config};
 use node::state::{config_summary, node_restore, time_zone};
-use node::{Failure, Host, Paths, clock, print_text};
+use node::{Failure, Host, Paths, clock, print_text, restrict_stdout};
 use upkeep::settings::change::{Procedure, State};
 use upkeep::settings::origins;
 use upkeep::settings::shared_config::authoring::{self, Draft};
@@ -40,7 +40,10 @@ pub(super) fn command(host: &Host, request: SharedConfigRequest, is_forced: bool
     }
 
     match request {
-        SharedConfigRequest::Export => print_text(&String::from_utf8_lossy(&current_file(paths, &history, &state))),
+        SharedConfigRequest::Export => {
+            restrict_stdout();
+            print_text(&String::from_utf8_lossy(&current_file(paths, &history, &state)))
+        }
         SharedConfigRequest::Statement(file) => {
             let content = source::read(file)?;
             let Stored { history, state } = load(paths)?;
@@ -190,7 +193,7 @@ fn apply(paths: &Paths, name: &str, content: &[u8], timeout: Duration, is_forced
     print_text(&consequences(paths, &draft, &history))?;
     // A new alert URL is tested even if this machine's node.yaml overrides it.
     let former = history.layer().map(|layer| layer.file.as_bytes()).unwrap_or_default();
-    let tested_urls = health::addresses::try_new(paths, former, draft.file.as_bytes(), is_forced)?;
+    let tested_urls = health::addresses::try_new(paths, former, draft.file.as_bytes())?;
 
     let signature = match appended {
         [] => ssh_agent::sign(&draft.signers, &draft.statement.signed_data()).map_err(unsigned)?,

@@ -26,7 +26,7 @@ use cluster::membership::{Command, GuestLine, GuestRequest, Overview, Profile, R
 use mesh::{WgKey, hosts};
 use network::connection::current;
 use network::firewall;
-use node::{Failure, Node, Paths, clock, print_json, print_text, random};
+use node::{Failure, Node, Paths, clock, print_json, print_text, random, restrict_stdout};
 use render::columns;
 
 /// Interval between requests to the agent while nodes have not answered.
@@ -128,6 +128,7 @@ fn add(paths: &Paths, name: &str, args: &GuestArgs, failed: impl Fn(base::Error)
     let endpoint = given.map(|given| format!("{}:{}", given.host, given.port.unwrap_or(port)));
     let text = profile.text(private_key.as_deref().map(String::as_str), endpoint.as_deref());
 
+    restrict_stdout();
     // The private key exists only here, so a closed pipe is an error, too.
     let written = io::stdout().write_all(text.as_bytes()).and_then(|()| io::stdout().flush());
     written.map_err(|error| with_readd_advice(format!("it is recorded, but its file was not written: {error}")))?;

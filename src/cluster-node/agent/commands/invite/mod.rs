@@ -15,6 +15,7 @@ use cluster::membership::{Command, Refused, Standing};
 use cluster::{Member, Status, reconciler};
 use config::Config;
 use config::auth_key::AuthKey;
+use config::published;
 use invitation::Invitation;
 use mesh::other_addresses;
 use network::report::Document;
@@ -49,6 +50,7 @@ pub(super) fn invite(paths: &Paths, config: &Config, form: Form, ephemeral: bool
     let version =
         shared_config::cluster(paths).ok().and_then(|it| shared_config::history(paths).invitation_version(&it));
 
+    node::restrict_stdout();
     match form {
         Form::Yaml => print_text(&invitation.yaml(version.as_deref()).map_err(|cause| {
             Failure::internal(format!("unable to write the invitation as YAML: {cause}; try 'node-agent invite --env'"))
@@ -110,6 +112,9 @@ fn refusal(why: &str) -> Failure {
 /// Returns `cluster.auth_key` for the invitation, which is its only secret.
 fn auth_key(paths: &Paths, config: &Config, has_k3s: bool) -> Result<AuthKey, Failure> {
     let gossip_key = key_in_use(paths)?;
+    if published::is_key(&gossip_key) {
+        return Err(refusal(&format!("{}; run 'node-agent keys rotate' first", published::CAUSE)));
+    }
     let token = k3s::token(paths, config)?;
     if has_k3s && token.is_none() {
         return Err(refusal(

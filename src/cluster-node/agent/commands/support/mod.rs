@@ -5,6 +5,7 @@ mod redactor;
 mod secrets;
 mod tar;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind, IsTerminal, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::OpenOptionsExt;
@@ -19,10 +20,11 @@ use serde_json::Value;
 use base::logging::reason;
 use base::text;
 use config::{Config, NodeYaml};
-use node::{Failure, Host, Paths, clock, files, print_text, run, underlay};
+use node::{Failure, Host, Paths, clock, files, print_text, restrict_stdout, run, underlay};
 use redactor::Redactor;
 use render::size;
 use secrets::COMMAND_TIMEOUT;
+use units::unit::table::node_secrets::is_node_program;
 
 /// The directory that the archive unpacks into.
 const DIRECTORY: &str = "clusteros-support";
@@ -30,6 +32,10 @@ const DIRECTORY: &str = "clusteros-support";
 const MAX_FILE_BYTES: u64 = 256 << 10;
 /// How many logs are taken, the most recent first.
 const MAX_LOGS: usize = 64;
+
+/// The logs that are ours whatever the unit tables say. So are those of units that run one of the node's programs.
+const OWN_LOGS: &[&str] =
+    &["init", "logd", "jobd", "identity", "wg0", "gossip", "node-agent", "k3s-pods", "k3s", "k3s-node", "ssd-trim"];
 
 /// The commands of this program whose output is taken.
 const OWN_COMMANDS: &[&[&str]] =
@@ -63,8 +69,9 @@ const FILES: &[&str] = &[
 /// A path in the archive, and the content.
 type Entry = (String, String);
 
-/// Writes the archive to `file`, to stdout if that is `-`, or else to a new file in the working directory.
-pub(super) fn write(host: &Host, file: Option<&Path>) -> Result<(), Failure> {
+/// Writes the archive to `file`, to stdout if that is `-`, or else to a new file in the working directory. It has
+/// the logs of the owner's units only with `all_logs`.
+pub(super) fn write(host: &Host, file: Option<&Path>, all_logs: bool) -> Result<(), Failure> {
     let now = clock::unix_time().secs();
     let path = file.map_or_else(|| PathBuf::from(format!("{DIRECTORY}-{now}.tar")), Path::to_owned);
     let failed =
@@ -80,8 +87,9 @@ pub(super) fn write(host: &Host, file: Option<&Path>) -> Result<(), Failure> {
         return Err(failed("stdout is a terminal", "redirect it, or name a file"));
     }
 
-    let archive = tar::archive(&entries(host), now);
+    let archive = tar::archive(&entries(host, all_logs), now);
     if is_stdout {
+        restrict_stdout();
         let written = io::stdout().write_all(&archive).and_then(|()| io::stdout().flush());
         written.map_err(|error| failed(&reason(&error), "name a file instead"))?;
     } else {
@@ -90,7 +98,8 @@ pub(super) fn write(host: &Host, file: Option<&Path>) -> Result<(), Failure> {
     }
 
     let size = size::format(archive.len() as u64);
-    info!("the archive has {size}; secrets are removed, but names, addresses and what your services log are not");
+    let kept = if all_logs { "names, addresses and what your services log" } else { "names and addresses" };
+    info!("the archive has {size}; secrets are removed, but {kept} are not");
     Ok(())
 }
 
@@ -102,7 +111,7 @@ fn create(path: &Path, bytes: &[u8]) -> io::Result<()> {
 }
 
 /// All files of the archive, without secrets.
-fn entries(host: &Host) -> Vec<Entry> {
+fn entries(host: &Host, all_logs: bool) -> Vec<Entry> {
     let paths = &host.paths;
     let mut redactor = Redactor::default();
     secrets::of_state(paths, &mut redactor);
@@ -112,7 +121,7 @@ fn entries(host: &Host) -> Vec<Entry> {
     entries.extend(commands(host, config.is_some_and(|config| config.is_k3s_enabled())));
     let addresses = underlay::addresses().into_iter().map(|(interface, address)| format!("{interface} {address}\n"));
     entries.push(("addresses.txt".to_owned(), addresses.collect()));
-    for path in FILES.iter().map(PathBuf::from).chain(logs(paths)) {
+    for path in FILES.iter().map(PathBuf::from).chain(logs(paths, all_logs)) {
         match tail(&paths.resolve(&path)) {
             Ok(content) => entries.push((path.to_string_lossy().into_owned(), content)),
             Err(error) if error.kind() == ErrorKind::NotFound => {}
@@ -146,12 +155,7 @@ fn configuration(paths: &Paths, effective: Option<&Config>, redactor: &mut Redac
         values.push((name, serde_json::to_value(config).unwrap_or_default()));
     }
 
-    let directory = paths.resolve(Path::new("/etc/cluster-os"));
-    let drop_ins = names(&directory.join("units.d")).into_iter().filter(|name| name.ends_with(".toml"));
-    let mut tables = vec!["units.toml".to_owned()];
-    tables.extend(drop_ins.map(|name| format!("units.d/{name}")));
-    for name in tables {
-        let Some(text) = secrets::read(&directory.join(&name)) else { continue };
+    for (name, text) in unit_tables(paths) {
         let table = toml::from_str::<Value>(&text).unwrap_or_else(|_| {
             redactor.add_assignments(&text);
             "not valid TOML: 'initctl check' shows the line".into()
@@ -169,6 +173,15 @@ fn configuration(paths: &Paths, effective: Option<&Config>, redactor: &mut Redac
         }
     }
     entries
+}
+
+/// The name and the text of each file of the unit table, in the order in which they apply.
+fn unit_tables(paths: &Paths) -> impl Iterator<Item = (String, String)> {
+    let directory = paths.resolve(Path::new("/etc/cluster-os"));
+    let drop_ins = names(&directory.join("units.d")).into_iter().filter(|name| name.ends_with(".toml"));
+    let mut tables = vec!["units.toml".to_owned()];
+    tables.extend(drop_ins.map(|name| format!("units.d/{name}")));
+    tables.into_iter().filter_map(move |name| secrets::read(&directory.join(&name)).map(|text| (name, text)))
 }
 
 /// Parses a node.yaml, and has `redactor` learn the secrets in its text.
@@ -226,10 +239,28 @@ fn run_command(root: &Path, program: &str, arguments: &[&str]) -> Entry {
     (format!("commands/{}.txt", words.join("-")), content)
 }
 
-/// The paths of the most recent logs.
-fn logs(paths: &Paths) -> Vec<PathBuf> {
+/// The units of the node itself, as opposed to those of the owner.
+fn own_units(paths: &Paths) -> BTreeSet<String> {
+    let mut programs = BTreeMap::new();
+    for table in unit_tables(paths).filter_map(|(_, text)| toml::from_str::<Value>(&text).ok()) {
+        for (name, keys) in table["unit"].as_object().into_iter().flatten() {
+            if let Some(program) = keys["exec"][0].as_str() {
+                programs.insert(name.clone(), program.to_owned());
+            }
+        }
+    }
+
+    programs.retain(|_, program| is_node_program(program));
+    programs.into_keys().chain(OWN_LOGS.iter().map(|name| (*name).to_owned())).collect()
+}
+
+/// The paths of the most recent logs: of the [`own_units`], or of `all`.
+fn logs(paths: &Paths, all: bool) -> Vec<PathBuf> {
+    let own = own_units(paths);
+    let is_wanted = |name: &String| name.rsplit_once(".log").is_some_and(|(unit, _)| all || own.contains(unit));
+
     let directory = Path::new("/var/log/cluster-os");
-    let logs = names(&paths.resolve(directory)).into_iter().filter(|name| name.contains(".log"));
+    let logs = names(&paths.resolve(directory)).into_iter().filter(is_wanted);
     let mut logs: Vec<PathBuf> = logs.map(|name| directory.join(name)).collect();
     logs.sort_by_cached_key(|path| fs::symlink_metadata(paths.resolve(path)).and_then(|file| file.modified()).ok());
     logs.into_iter().rev().take(MAX_LOGS).collect()

@@ -48,7 +48,7 @@ fn open_lock(host: &Host) -> Result<File, Failure> {
 
 /// Installs the release on all running machines that lack it, or on the `only` one. It ignores `upgrade.wait` and the
 /// upgrade window, and also installs a release that is blocked.
-pub fn install_now(host: &Host, without: &[String], only: Option<&str>) -> Result<(), Failure> {
+pub fn install_now(host: &Host, without: &[String], only: Option<&str>, is_confirmed: bool) -> Result<(), Failure> {
     let paths = &host.paths;
     let channel_lock = open_lock(host)?;
     let channel = Channel { paths, url: host.config()?.upgrade().channel.ok_or_else(|| failed(NO_CHANNEL))? };
@@ -70,7 +70,7 @@ pub fn install_now(host: &Host, without: &[String], only: Option<&str>) -> Resul
         let claim = channel.fetch(listing).map_err(refused)?;
         files.push(channel.open(&claim).ok_or_else(|| failed("its stored file is damaged; check the disk"))?);
     }
-    rollout::command(paths, &files, only.map_or(Scope::Running, Scope::Only), without)
+    rollout::command(paths, &files, only.map_or(Scope::Running { is_confirmed }, Scope::Only), without)
 }
 
 /// Performs the steps that are due. If the owner has typed the command, the channel is read first, and the result is

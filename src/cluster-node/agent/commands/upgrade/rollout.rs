@@ -42,8 +42,9 @@ pub fn all(paths: &Paths, operands: &[OsString], without: &[String]) -> Result<(
 pub(super) enum Scope<'a> {
     /// All machines, and only if all are healthy.
     All,
-    /// The machines that are on, whatever errors they have.
-    Running,
+    /// The machines that are on, whatever errors they have. A release that is untried or blocked needs the owner's
+    /// consent, unless the command `is_confirmed`.
+    Running { is_confirmed: bool },
     /// Only the machine with this name, which then soaks the image: it runs the image for a while before the others get
     /// it.
     Only(&'a str),
@@ -86,15 +87,6 @@ pub(super) fn command(
     let result = rollout.run(plan, &excused);
     lease::release(paths, Reason::Image);
     result.map_err(|stop| stop.failure)
-}
-
-/// Logs a `warning` about the release. Fails if the owner is at a terminal, and declines.
-fn confirm(warning: &str) -> Result<(), Failure> {
-    log::warn!("{warning}");
-    match node::confirm("Install it all the same?") {
-        Some(false) => Err(failed("you have declined (nothing was changed)")),
-        Some(true) | None => Ok(()),
-    }
 }
 
 fn print_line(text: &str) -> Result<(), Failure> {
@@ -165,7 +157,10 @@ impl Rollout<'_> {
                     if scope != Scope::All
                         && let Some(warning) = plan.doubt(&members, self.claims, &ledger, self.peers.orders_soak)
                     {
-                        confirm(&warning)?;
+                        log::warn!("{warning}");
+                        if scope == (Scope::Running { is_confirmed: false }) {
+                            node::confirm("Install it on all machines all the same?").map_err(failed)?;
+                        }
                     }
                     return Ok((plan, excused));
                 }
@@ -191,7 +186,7 @@ impl Rollout<'_> {
                 members.retain(|(name, state)| *state != MemberState::FORGOTTEN || without.contains(name));
                 Ok((Plan::new(own, &members, self.claims, without)?, without.to_vec()))
             }
-            Scope::Running => insisting(),
+            Scope::Running { .. } => insisting(),
             Scope::Only(name) => {
                 let (plan, excused) = insisting()?;
                 Ok((plan.only(name)?, excused))
