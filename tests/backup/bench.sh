@@ -1,14 +1,15 @@
 #!/usr/bin/env bash
 # Measures a backup of 100,000 unchanged files to a REST server, beside plain restic, and then each start of restic in
-# one more run. It needs root, and an idle host.
+# one more run. Then it divides the same files among 100 volumes, which may cost twice the CPU time.
+# It needs root, and an idle host.
 #
 #   LAB_BIN=DIR tests/backup/bench.sh
 set -uo pipefail
 # shellcheck source=tests/backup/node.sh
 . "$(dirname "${BASH_SOURCE[0]}")/node.sh"
 
-# `measure FILE COMMAND...` appends the seconds, and the peak memory of the largest process in kB.
-measure() { /usr/bin/time --append --output "$1" --format '%e %M' "${@:2}" >/dev/null 2>&1; }
+# `measure FILE COMMAND...` appends the seconds, the peak memory of the largest process in kB, and the CPU times.
+measure() { /usr/bin/time --append --output "$1" --format '%e %M %U %S' "${@:2}" >/dev/null 2>&1; }
 # `median FILE COLUMN` prints the third of the five sorted samples.
 median() { cut -d ' ' -f "$2" "$1" | sort -n | sed -n 3p; }
 
@@ -40,4 +41,15 @@ END
 chmod +x timed/restic || exit
 PATH=$work/timed:$PATH measure whole node-agent --root "$root" backup now &&
     cat starts &&
-    echo "$(cut -d ' ' -f 1 whole) s in all"
+    echo "$(cut -d ' ' -f 1 whole) s in all" || exit
+
+for album in $(seq 100); do
+    mv "$photos/$album" "$storage/pvc-${album}_default_album$album" || exit
+done
+rmdir "$photos" && measure divided node-agent --root "$root" backup now || exit
+for _ in 1 2 3 4 5; do
+    measure many node-agent --root "$root" backup now || exit
+done
+cpu_time() { awk '{ print $3 + $4 }' "$1" | sort -n | sed -n 3p; }
+echo "CPU time of a night without changes: $(cpu_time ours) s for one volume, $(cpu_time many) s for 100"
+awk "BEGIN { exit !($(cpu_time many) <= 2 * $(cpu_time ours)) }"

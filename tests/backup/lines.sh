@@ -228,7 +228,8 @@ forget_of_the_manual() {
     writer=$!
     for day in {12..3}; do
         clock "$day days ago" || return
-        night "night $day" || return
+        put "$photos" "night $day" || return
+        unprivileged_backup || return
     done
     kill $writer || return
     forget=$(manual_forget) || return

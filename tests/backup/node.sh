@@ -28,6 +28,8 @@ password='a password: #1' to=rest:http://owner:server-secret@127.0.0.1:8000
 key=AQIDBAUGBwgJCgsMDQ4PEBESExQVFhcYGRobHB0eHyA=
 
 agent() { node-agent --root "$root" "$@" </dev/null; }
+# Makes a backup as an unprivileged container would. It cannot mount copies, so a volume that changes becomes `live`.
+unprivileged_backup() { setpriv --bounding-set=-sys_admin node-agent --root "$root" backup now </dev/null; }
 # Runs restic itself on the repository of the node.
 plain() { RESTIC_PASSWORD=$password RESTIC_REPOSITORY=$to/${node:-n1} restic --no-cache "$@"; }
 
@@ -113,9 +115,10 @@ restore_onto() {
 
 mount_disk() { mkdir -p "$1" && mount -t tmpfs -o "size=${2:-1g}" none "$1"; }
 
-# Puts a wrapper around restic, which three files control or record:
+# Puts a wrapper around restic, which four files control or record:
 # - `starts` gets a line with the command of each start.
 # - `clock`, if it exists, has the time that each backup gets.
+# - `before-backup`, if it exists, is a script that runs before each `restic backup`.
 # - `fatal-start`, if it exists, has the number of the `restic backup` at which the wrapper kills node-agent.
 # node-agent clears the environment, so the paths are written into the wrapper.
 watch_restic() {
@@ -133,6 +136,9 @@ esac
 echo "\$3" >>$work/starts
 if [ "\$3" = backup ] && [ -e $work/fatal-start ] && [ "\$(grep -cx backup $work/starts)" = "\$(cat $work/fatal-start)" ]; then
     exec kill -KILL \$PPID
+fi
+if [ "\$3" = backup ] && [ -e $work/before-backup ]; then
+    sh $work/before-backup
 fi
 if [ "\$3" = backup ] && [ -e $work/clock ]; then
     shift 3
@@ -180,7 +186,7 @@ scene() (
             umount --lazy "$disk" || exit
         fi
     done
-    rm -rf computers server breaks clock fatal-start starts || exit
+    rm -rf computers server before-backup breaks clock fatal-start starts || exit
     mkdir server || exit
     cp -r "$here/empty" server/n1 || exit
     cp -r "$here/empty" server/n2 || exit

@@ -242,7 +242,7 @@ deleted_files() {
             rm "$photos"/{11..49}
     } &
 
-    agent backup now
+    unprivileged_backup
     tc qdisc delete dev lo root || return
     has_kinds _photos live || return
     ! findings | grep 'has failed' || return

@@ -117,7 +117,7 @@ busy_volume() {
     agent backup now || return
     while sleep 0.05; do echo row; done >>"$busy/rows" &
     writer=$!
-    agent backup now
+    unprivileged_backup
     kill $writer
     says 'files in default/db changed during the backup' findings || return
     has_kinds _db 'complete live' || return

@@ -1,8 +1,9 @@
 #!/usr/bin/env bash
 # Makes backups of a machine in QEMU while SQLite and PostgreSQL write, and checks each restored database on the host.
-# PostgreSQL's volume is a further disk. Then it restores the machine on new disks, with a power cut.
+# PostgreSQL's data is on a further disk, and its log in a volume on /var. Then it restores the machine on new disks, with a
+# power cut.
 #
-#   tests/machine/backup.sh            LAB_BIN names prebuilt programs; ROUNDS is the number of backups, by default 10
+#   tests/machine/backup.sh            LAB_BIN names prebuilt programs; ROUNDS is the number of backups, by default 20
 #   tests/machine/backup.sh pause      only checks how long a backup pauses a writer, which needs an idle host
 #
 # Prints `ok NAME`, `not ok NAME: why` or `skipped NAME: why` for each check, and the totals as the last line.
@@ -16,6 +17,7 @@ PATH=$("$repo/tests/backup/programs.sh"):$PATH || exit
 
 volume=/var/lib/rancher/k3s/storage/pvc-1_default_db
 postgres_volume=/var/lib/rancher/k3s/storage/pvc-2_default_postgres
+wal_volume=/var/lib/rancher/k3s/storage/pvc-0_default_wal
 postgresql=$run/parts/var/lib/postgresql
 settings=$'  bootstrap: true\nbackup: {to: "rest:http://10.99.0.254:8000", password: a-password}\n'"disks: {$postgres_volume: {label: postgres}}"
 
@@ -64,14 +66,15 @@ prepare_postgres() {
         --channel conda-forge postgresql=17 || return
     rm -r "${postgresql:?}/include" "$run/mamba" || return
     chmod go+x "$run" || return
-    install -d -o 65534 -g 65534 -m 700 "$data" || return
-    (cd "$data" && as_nobody "$postgresql/bin/initdb" -D "$data" -U postgres --no-locale --auth=trust --wal-segsize=1 -c listen_addresses= \
-        -c checkpoint_timeout=30s -c shared_buffers=16MB -c dynamic_shared_memory_type=sysv) || return
+    install -d -o 65534 -g 65534 -m 700 "$data" "$run/parts$wal_volume" || return
+    (cd "$data" && as_nobody "$postgresql/bin/initdb" -D "$data" -X "$run/parts$wal_volume/wal" -U postgres --no-locale --auth=trust \
+        --wal-segsize=1 -c listen_addresses= -c checkpoint_timeout=30s -c shared_buffers=16MB -c dynamic_shared_memory_type=sysv) || return
     on_postgres "$data" pgbench -i -q || return
+    ln -sfn $wal_volume/wal "$data/pg_wal" || return
 
     # The programs have their prefix compiled in. The image has only those parts of the C library that it needs itself.
     mkdir "$postgresql/host" || return
-    ldd "$postgresql"/bin/{postgres,pgbench} | grep -oE '[[:space:]]/(usr/)?lib[^ ]*' | sort -u |
+    ldd "$postgresql"/bin/{postgres,pgbench,psql} | grep -oE '[[:space:]]/(usr/)?lib[^ ]*' | sort -u |
         xargs cp -L -t "$postgresql/host" || return
     cat >"$postgresql/write" <<END
 export PGHOST=/tmp PGUSER=postgres
@@ -105,7 +108,7 @@ change() { echo "UPDATE account SET balance = balance $1, filler = randomblob(50
 } | ./ld-linux-* --library-path . ./sqlite3 "$1"
 END
     tar -C "$run/parts" -cf "$run/files/parts.tar" --transform 's,^sqlite,data/sqlite,' sqlite "${volume#/}" "${postgres_volume#/}" \
-        var/lib/postgresql
+        "${wal_volume#/}" var/lib/postgresql
 }
 start_writers() {
     inside sh -c "setsid sh /data/sqlite/write $volume/db >/run/writer 2>&1 &
@@ -140,8 +143,14 @@ releases_the_further_disk() {
     within "$generous" inside grep " $postgres_volume .* /dev/dm-1 " /proc/self/mountinfo
 }
 
-# Restores the last backup with plain restic. The database must be intact, and have more transactions than in the backup
-# before.
+sqlite_commits() { inside sh -c "cd /data/sqlite && ./ld-linux-* --library-path . ./sqlite3 $volume/db 'SELECT count(*) FROM log'"; }
+postgres_commits() {
+    inside sh -c "cd /var/lib/postgresql && host/ld-linux-* --library-path \$PWD/host bin/psql -XqAt -h /tmp -U postgres \
+        -c 'SELECT count(*) FROM pgbench_history'"
+}
+
+# `is_sound COMMITS` restores the last backup with plain restic. The database must be intact, and have at least COMMITS
+# transactions, and more than in the backup before.
 is_sound() {
     local found rows
     [ "$(last_snapshot_kind)" = complete ] ||
@@ -151,7 +160,7 @@ is_sound() {
     found=$(sqlite3 "$run/restored/db" 'PRAGMA integrity_check; SELECT sum(balance) FROM account')
     [ "$found" = $'ok\n0' ] || because "the database is damaged: $found" || return
     rows=$(sqlite3 "$run/restored/db" 'SELECT count(*) FROM log') || return
-    ((rows > ${last_rows:-0})) || return
+    ((rows >= $1 && rows > ${last_rows:-0})) || return
     last_rows=$rows
 }
 
@@ -167,16 +176,20 @@ is_postgres_sound() {
         because "the copy of PostgreSQL is not complete" || return
     rm -rf "$run/postgres" || return
     host_restic restore "latest:${postgres_volume%/*}" --path $postgres_volume --tag complete --target "$run/postgres" || return
+    host_restic restore "latest:${wal_volume%/*}" --path $wal_volume --tag complete --target "$run/postgres" || return
+    ln -sfn "$run/postgres/${wal_volume##*/}/wal" "$run/postgres/${postgres_volume##*/}/pg_wal" || return
     chmod go+x "$run/postgres" || return
     count=$(on_postgres "$run/postgres/${postgres_volume##*/}" postgres_transactions) || return
-    ((count > ${last_count:-0})) || because "its balances differ, or it has no new transaction: '$count'" || return
+    ((count >= $1 && count > ${last_count:-0})) || because "its balances differ, or it lacks transactions: '$count'" || return
     last_count=$count
 }
 
 saves_a_running_database() {
+    local in_sqlite in_postgres
+    in_sqlite=$(sqlite_commits) && in_postgres=$(postgres_commits) || return
     inside node-agent backup now 2>&1 || return
-    is_sound || return
-    is_postgres_sound || return
+    is_sound "$in_sqlite" || return
+    is_postgres_sound "$in_postgres" || return
     has_no_snapshot
 }
 
@@ -191,14 +204,18 @@ pauses_briefly() {
 }
 
 # The snapshot's store is a sixteenth of the memory. A backup retries with a second snapshot, so the loop overflows each
-# snapshot that it sees.
+# snapshot that it sees. The backup then pauses the databases, and copies their files aside.
 overflows() {
+    local in_sqlite in_postgres
+    in_sqlite=$(sqlite_commits) && in_postgres=$(postgres_commits) || return
     inside sh -c "node-agent backup now >/run/said 2>&1 &
         while kill -0 \$!; do
             dmsetup table clusteros-data | grep -q origin && dmsetup status clusteros-snapshot | grep -q / || { sleep 0.5; continue; }
             dd if=/dev/zero of=/var/large bs=1M count=$((APPLIANCE_MEMORY / 16 + 20)) conv=fsync && rm /var/large
         done" || return
-    has "$(inside node-agent status)" 'more was written meanwhile' || return
+    has "$(inside cat /run/said)" 'more was written meanwhile' || return
+    is_sound "$in_sqlite" || return
+    is_postgres_sound "$in_postgres" || return
     has_no_snapshot || return
     inside node-agent status --check
 }
@@ -219,13 +236,9 @@ survives_a_power_cut() {
 stop_writers() { inside sh -c 'killall ld-linux-x86-64.so.2; while pidof ld-linux-x86-64.so.2; do sleep 1; done'; }
 
 restores() {
-    local time
     stop_writers || return
     inside sh -c "rm $volume/db*" || return
-    # The last backup has overflowed, so it was made without a snapshot. Its restore prints a warning with the time of
-    # the complete backup before it.
-    time=$(inside node-agent restore --volume default/db | sed -n 's/.*--at \([^ ]*\) takes.*/\1/p')
-    has "$(inside node-agent restore --volume default/db --at "$time")" 'from the complete backup' || return
+    has "$(inside node-agent restore --volume default/db)" 'from the complete backup' || return
     [ "$(inside md5sum $volume/db | cut -c -32)" = "$(host_restic dump latest --path $volume --tag complete $volume/db | md5sum | cut -c -32)" ]
 }
 
@@ -276,7 +289,7 @@ restores_the_machine() {
 check disk first
 check parts prepare
 step begins-by-itself begins_by_itself
-for round in $(seq "${ROUNDS:-10}"); do
+for round in $(seq "${ROUNDS:-20}"); do
     step "saves-a-running-database-$round" saves_a_running_database
     # Keeps the number of rows after the first round.
     [ -n "${first_rows:-}" ] || first_rows=${last_rows:-}

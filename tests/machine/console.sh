@@ -132,7 +132,7 @@ tools() {
 
 trim() {
     inside initctl start ssd-trim &&
-        within "$generous" shell_prints 'trimmed on /dev/vd' 'initctl logs ssd-trim'
+        within "$generous" shell_prints 'trimmed on /dev/dm-0' 'initctl logs ssd-trim'
 }
 
 has_driver() { inside test -e /sys/module/virtio_scsi; }

@@ -101,7 +101,7 @@ missing() {
 }
 
 failing() {
-    inside sh -c 'echo test >/sys/fs/ext4/vda3/trigger_fs_error' &&
+    inside sh -c 'echo test >/sys/fs/ext4/dm-0/trigger_fs_error' &&
         complains '/var cannot be written any more'
 }
 

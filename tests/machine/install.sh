@@ -99,8 +99,8 @@ install() {
     # The console is polled, not the shell: the firmware and the boot loader would read a shell command as key presses.
     within "$generous" has_started 2 || because "the machine does not start again: $(inside cat /run/said)" || return
 
-    said=$(inside grep ' /var ' /proc/mounts)
-    [[ $said == /dev/vdb3* ]] || because "/var is $said" || return
+    said=$(disk_below /var)
+    [[ $said == vdb3 ]] || because "/var is $said" || return
     # The command fails until the agent has written its first report, but must name the stick then too.
     said=$(inside node-agent status) || true
     [[ $said == *"take the stick out"* ]] || because "it does not say that the stick is to go: $said" || return

@@ -49,6 +49,8 @@ version_of() {
 appliance() { "$repo/images/appliance/run" "$@"; }
 on_machine() { appliance exec "$@"; }
 inside() { on_machine 1 "$@"; }
+# `disk_below POINT` prints the name of the partition below the mapping that is mounted there, such as vda3.
+disk_below() { inside sh -c "ls /sys/block/\$(awk '\$2 == \"$1\" { name = substr(\$1, 6) } END { print name }' /proc/mounts)/slaves"; }
 # `on_pc K COMMAND...` runs COMMAND by SSH, with the options in $ssh_options. It needs `in_lan` of pcs.sh or owner.sh.
 ssh_options=()
 on_pc() { in_lan ssh "${ssh_options[@]}" "root@10.99.0.$1" "${@:2}"; }

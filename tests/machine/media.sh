@@ -41,7 +41,7 @@ card() {
     inside sh -c 'node-agent install /dev/mmcblk0 >/run/said 2>&1 &'
     within "$very_generous" has_started 3 || because "the machine does not reboot: $(inside cat /run/said)" || return
     within "$generous" same_node || return
-    [[ $(inside grep ' /var ' /proc/mounts) == /dev/mmcblk0p3* ]]
+    [ "$(disk_below /var)" = mmcblk0p3 ]
 }
 
 # OVMF has no driver for SD cards. So it reads the same file as a virtio disk, which Linux does not see.
@@ -59,7 +59,7 @@ boot_from_card() {
     power_off || return
     appliance 1 || return
     same_node || return
-    [[ $(inside grep ' /var ' /proc/mounts) == /dev/mmcblk0p3* ]]
+    [ "$(disk_below /var)" = mmcblk0p3 ]
 }
 
 if [ $# = 0 ]; then

@@ -25,7 +25,7 @@ inventory() {
 is_intact() { [ "$(inventory)" = "$(<"$run/inventory")" ] || because "the files are now: $(inventory)"; }
 # `has_row first|last` succeeds if that end of the large file has reached the disk SLOW.
 has_row() { grep -qaF "$1-row" <(tr -s '\0' '\n' <"$run/SLOW"); }
-is_on_new_disk() { inside grep -q "^/dev/vd. $storage ext4 " /proc/mounts; }
+is_on_new_disk() { [[ $(disk_below "$storage") == vd? ]]; }
 
 # The first disk writes 1 MB a second, so that the power can be cut during the move.
 boot() {

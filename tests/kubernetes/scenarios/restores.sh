@@ -23,12 +23,10 @@ database_runs() {
     turn_backups_on
 }
 
-# `backs_up K` saves all nodes. K has the volume. The bed has no device-mapper, so the database stops meanwhile.
+# `backs_up K` saves all nodes. K has the volume, whose database goes on running.
 backs_up() {
-    kube scale statefulset postgresql --replicas=0 || return
-    kube wait pod postgresql-0 --for=delete --timeout=120s || return
-    on "$1" node-agent backup now || return
-    kube scale statefulset postgresql --replicas=1 || return
+    says 'saved default/db' on "$1" node-agent backup now || return
+    ! on "$1" node-agent backup list | grep -w live || return
     on 1 node-agent backup now || return
     on 3 node-agent backup now
 }

@@ -1,101 +1,180 @@
-//! Shows a directory of a machine as it was at one instant, through a device-mapper snapshot.
+//! Shows directories of a machine as they were at one instant, through a device-mapper snapshot of each of their disks.
 //!
 //! The snapshot's copy-on-write store is in memory. When the store is full, the snapshot becomes invalid; the programs
-//! that write to the directory are not affected.
+//! that write to the directories are not affected.
 
 use std::fs::{self, File};
 use std::io;
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
-use std::thread;
 
 use log::warn;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
-use nix::sched::{CloneFlags, unshare};
 use nix::sys::memfd::{MFdFlags, memfd_create};
 
 use super::lock::Lock;
-use super::mount_table;
+use super::{mount_table, pause, view};
 use base::logging::reason;
 use node::machine::data_mapping::{Mapped, dmsetup, tool};
 
+/// The name of the first snapshot, and the start of the names of the others.
 const SNAPSHOT: &str = "clusteros-snapshot";
-const MOUNT_POINT: &str = "/run/cluster-os/backup-snapshot";
-/// The size of the store is the total memory divided by this number.
+const MOUNT_POINTS: &str = "/run/cluster-os/backup-snapshot";
+/// The size of all stores together is the total memory divided by this number.
 const MEMORY_PARTS: u64 = 16;
 
-/// Why a directory is not saved from a snapshot.
-pub(super) enum Obstacle {
-    /// The file system of the directory is not on a device-mapper device.
-    Unmapped,
-    /// The snapshot or the work on it has failed, for this cause.
-    Failed(base::Error),
+/// Directories, all of which are on mapped file systems.
+pub(super) struct Disks<'a> {
+    directories: &'a [&'a Path],
+    disks: Vec<Disk<'a>>,
 }
 
-/// Where a directory is on a mapped file system.
-struct Place {
+struct Disk<'a> {
     data: Mapped,
-    /// The type of that file system.
+    /// The type of its file system.
     kind: String,
-    /// The path of the directory, relative to the root of that file system.
-    inner: PathBuf,
+    /// The name of its snapshot.
+    snapshot: String,
+    /// Its directories, each with its path relative to the root of the file system.
+    directories: Vec<(&'a Path, PathBuf)>,
 }
 
-/// Runs `work` in a thread that sees a snapshot in place of `directory`. Its child processes see the snapshot too.
-pub(super) fn with<T: Send>(
-    lock: &Lock,
-    directory: &Path,
-    work: impl FnOnce() -> base::Result<T> + Send,
-) -> Result<T, Obstacle> {
-    let place = locate(directory).ok_or(Obstacle::Unmapped)?;
+impl<'a> Disks<'a> {
+    /// `None` if a directory is not on a device-mapper device.
+    pub(super) fn of(directories: &'a [&'a Path]) -> Option<Disks<'a>> {
+        let table = mount_table::own();
+        let mut disks = Vec::<Disk>::new();
 
-    let result = run_on_snapshot(&place, directory, work);
-    release(lock);
-    result.map_err(Obstacle::Failed)
-}
+        for &directory in directories {
+            let mount_table::Place { mount, inner } = mount_table::Place::of(&table, directory)?;
+            let data = Mapped::with_number(&mount.device)?;
+            let place = (directory, inner.strip_prefix("/").ok()?.to_owned());
 
-/// Takes the snapshot, and runs `work` on it. Fails if the snapshot has become invalid meanwhile.
-fn run_on_snapshot<T: Send>(
-    place: &Place,
-    directory: &Path,
-    work: impl FnOnce() -> base::Result<T> + Send,
-) -> base::Result<T> {
-    let snapshot = take_snapshot(&place.data, directory).map_err(|error| reason(&error))?;
-
-    let run = || with_snapshot_mounted(&snapshot, place, directory, work);
-    let result = match thread::scope(|scope| scope.spawn(run).join()) {
-        Ok(Ok(result_of_work)) => result_of_work,
-        Ok(Err(mount_error)) => Err(reason(&mount_error).into()),
-        Err(_panic) => Err("it has crashed".into()),
-    };
-
-    // A valid snapshot reports its use as USED/TOTAL.
-    let status = dmsetup(&["status", SNAPSHOT]).map_err(|error| reason(&error))?;
-    if !status.contains('/') {
-        return Err("more was written meanwhile than a sixteenth of the memory holds".into());
+            if let Some(disk) = disks.iter_mut().find(|disk| disk.data.path() == data.path()) {
+                disk.directories.push(place);
+            } else {
+                let snapshot =
+                    if disks.is_empty() { SNAPSHOT.to_owned() } else { format!("{SNAPSHOT}-{}", disks.len()) };
+                disks.push(Disk { data, kind: mount.fstype.clone(), snapshot, directories: vec![place] });
+            }
+        }
+        Some(Disks { directories, disks })
     }
-    result
+
+    /// Runs `work` in a thread that sees snapshots in place of the directories. Its child processes see the snapshots
+    /// too. Fails if a snapshot has become invalid meanwhile.
+    pub(super) fn show(&self, lock: &Lock, work: impl FnOnce() + Send) -> base::Result<()> {
+        let result = self.take_snapshots().and_then(|()| {
+            let shown = view::private(|| self.with_snapshots_mounted(work));
+            self.disks.iter().try_for_each(Disk::require_valid_snapshot).and(shown)
+        });
+        release(lock);
+        result.map_err(|error| reason(&error).into())
+    }
+
+    fn take_snapshots(&self) -> io::Result<()> {
+        tool("modprobe", &["-a", "loop", "dm-snapshot"])?;
+        let store_bytes = memory_bytes()? / MEMORY_PARTS / self.disks.len() as u64;
+        self.disks.iter().try_for_each(|disk| disk.prepare_snapshot(store_bytes))?;
+
+        // The kernel freezes, switches tables and thaws within the single call of `resume`. With a separate `suspend`, a
+        // kill could leave the file system frozen.
+        let switch = || self.disks.iter().try_for_each(|disk| dmsetup(&["resume", &disk.data.name()]).map(drop));
+        if self.disks.len() == 1 { switch() } else { pause::during(self.directories, |_| switch()) }
+    }
+
+    /// Mounts the snapshots over the directories while `work` runs, so that restic records the usual paths.
+    fn with_snapshots_mounted(&self, work: impl FnOnce()) -> io::Result<()> {
+        let none = None::<&str>;
+        let mut binds = Vec::new();
+        for disk in &self.disks {
+            let point = disk.mount_snapshot()?;
+            binds.extend(disk.directories.iter().map(|(directory, inner)| (*directory, point.join(inner))));
+        }
+
+        // A mount hides the earlier ones below it.
+        binds.sort();
+        for (directory, earlier) in &binds {
+            mount(Some(earlier), *directory, none, MsFlags::MS_BIND, none)?;
+        }
+        work();
+
+        // The mounts of a thread end only after it was joined, and a snapshot in use cannot be removed.
+        for (directory, _) in binds.iter().rev() {
+            umount2(*directory, MntFlags::MNT_DETACH)?;
+        }
+        self.disks.iter().try_for_each(|disk| Ok(umount2(&disk.mount_point(), MntFlags::MNT_DETACH)?))
+    }
 }
 
-/// Whether the snapshot device exists. If no backup is running, a killed backup has left it behind.
+impl Disk<'_> {
+    /// Creates the snapshot device. Its instant is the next `resume` of the mapping.
+    fn prepare_snapshot(&self, store_bytes: u64) -> io::Result<()> {
+        let partition = self.data.partition()?;
+        let store = File::from(memfd_create("backup-snapshot", MFdFlags::MFD_CLOEXEC)?);
+        store.set_len(store_bytes)?;
+
+        let device = tool("losetup", &["-f"])?;
+        tool("losetup", &[&device, &format!("/proc/{}/fd/{}", std::process::id(), store.as_raw_fd())])?;
+        // `N 8`: the store is not persistent, and its chunks have 8 sectors.
+        let created = dmsetup(&["create", &self.snapshot, &partition.table("snapshot", &format!("{device} N 8"))]);
+        // A loop device that is in use detaches itself when its last user has gone.
+        tool("losetup", &["-d", &device])?;
+        created?;
+
+        // Writers pause while the file system is frozen, and for longer if much data is unwritten, so it is synced first.
+        if let Some((directory, _)) = self.directories.first() {
+            nix::unistd::syncfs(File::open(directory)?)?;
+        }
+        dmsetup(&["load", &self.data.name(), &partition.table("snapshot-origin", "")]).map(drop)
+    }
+
+    fn mount_point(&self) -> PathBuf {
+        Path::new(MOUNT_POINTS).join(&self.snapshot)
+    }
+
+    fn mount_snapshot(&self) -> io::Result<PathBuf> {
+        let device = Mapped::find(&self.snapshot).ok_or(io::ErrorKind::NotFound)?.path();
+        let point = self.mount_point();
+        fs::create_dir_all(&point)?;
+
+        // XFS refuses a second file system with the same UUID.
+        let options = if self.kind == "xfs" { "nouuid" } else { "errors=continue" };
+        mount(Some(&device), &point, Some(self.kind.as_str()), MsFlags::MS_RDONLY, Some(options))?;
+        Ok(point)
+    }
+
+    fn require_valid_snapshot(&self) -> io::Result<()> {
+        // A valid snapshot reports its use as USED/TOTAL.
+        if dmsetup(&["status", &self.snapshot])?.contains('/') {
+            Ok(())
+        } else {
+            Err(io::Error::other("more was written meanwhile than a sixteenth of the memory holds"))
+        }
+    }
+}
+
+/// Whether a snapshot device exists. If no backup is running, a killed backup has left it behind.
 pub(super) fn exists() -> bool {
-    Mapped::find(SNAPSHOT).is_some()
+    Mapped::starting_with(SNAPSHOT).next().is_some()
 }
 
-/// Removes the snapshot, which frees its store. The caller must hold the lock, which proves that no other backup is
-/// reading the snapshot.
+/// Removes the snapshots, which frees their stores. The caller must hold the lock, which proves that no other backup is
+/// reading them.
 pub(crate) fn release(_: &Lock) {
     if !exists() {
         return;
     }
 
     // A failure on one disk must not keep the table of another from being restored.
-    let mut restored = Ok(());
+    let mut result = Ok(());
     for data in Mapped::of_data() {
-        restored = restored.and(restore_table(&data));
+        result = result.and(restore_table(&data));
     }
-    let removed = dmsetup(&["remove", "--retry", SNAPSHOT]);
-    if let Err(error) = restored.and(removed) {
+    for snapshot in Vec::from_iter(Mapped::starting_with(SNAPSHOT)) {
+        result = result.and(dmsetup(&["remove", "--retry", &snapshot.name()]).map(drop));
+    }
+    if let Err(error) = result {
         warn!("unable to end the snapshot of the backup: {}; a reboot ends it", reason(&error));
     }
 }
@@ -108,66 +187,9 @@ fn restore_table(data: &Mapped) -> io::Result<()> {
     dmsetup(&["resume", "--nolockfs", &data.name()]).map(drop)
 }
 
-fn locate(directory: &Path) -> Option<Place> {
-    let table = mount_table::own();
-    let mount_table::Place { mount, inner } = mount_table::Place::of(&table, directory)?;
-
-    let inner = inner.strip_prefix("/").ok()?.to_owned();
-    Some(Place { data: Mapped::with_number(&mount.device)?, kind: mount.fstype.clone(), inner })
-}
-
-fn take_snapshot(data: &Mapped, directory: &Path) -> io::Result<Mapped> {
-    tool("modprobe", &["-a", "loop", "dm-snapshot"])?;
-    let partition = data.partition()?;
-    let store = File::from(memfd_create("backup-snapshot", MFdFlags::MFD_CLOEXEC)?);
-    store.set_len(memory_bytes()? / MEMORY_PARTS)?;
-
-    let device = tool("losetup", &["-f"])?;
-    tool("losetup", &[&device, &format!("/proc/{}/fd/{}", std::process::id(), store.as_raw_fd())])?;
-    // `N 8`: the store is not persistent, and its chunks have 8 sectors.
-    let created = dmsetup(&["create", SNAPSHOT, &partition.table("snapshot", &format!("{device} N 8"))]);
-    // A loop device that is in use detaches itself when its last user has gone.
-    tool("losetup", &["-d", &device])?;
-    created?;
-
-    // Writers pause while the file system is frozen, and for longer if much data is unwritten, so it is synced first.
-    // The kernel freezes, switches tables and thaws within the single call of `resume`. With a separate `suspend`, a
-    // kill could leave the file system frozen.
-    nix::unistd::syncfs(File::open(directory)?)?;
-    dmsetup(&["load", &data.name(), &partition.table("snapshot-origin", "")])?;
-    dmsetup(&["resume", &data.name()])?;
-    Mapped::find(SNAPSHOT).ok_or_else(|| io::ErrorKind::NotFound.into())
-}
-
 fn memory_bytes() -> io::Result<u64> {
     let text = fs::read_to_string("/proc/meminfo")?;
     let total = text.lines().find_map(|line| line.strip_prefix("MemTotal:")?.split_whitespace().next());
     let kib = total.and_then(base::text::number::<u64>).ok_or(io::ErrorKind::InvalidData)?;
     Ok(kib << 10)
-}
-
-/// Runs `work` in a new mount namespace of this thread, in which the snapshot is mounted over `directory`. So restic
-/// records the usual path.
-fn with_snapshot_mounted<T>(
-    snapshot: &Mapped,
-    place: &Place,
-    directory: &Path,
-    work: impl FnOnce() -> T,
-) -> io::Result<T> {
-    let none = None::<&str>;
-    unshare(CloneFlags::CLONE_NEWNS)?;
-    mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_SLAVE, none)?;
-    fs::create_dir_all(MOUNT_POINT)?;
-
-    // XFS refuses a second file system with the same UUID.
-    let options = if place.kind == "xfs" { "nouuid" } else { "errors=continue" };
-    mount(Some(&snapshot.path()), MOUNT_POINT, Some(place.kind.as_str()), MsFlags::MS_RDONLY, Some(options))?;
-
-    let bound = mount(Some(&Path::new(MOUNT_POINT).join(&place.inner)), directory, none, MsFlags::MS_BIND, none);
-    umount2(MOUNT_POINT, MntFlags::MNT_DETACH)?;
-    bound?;
-
-    let result = work();
-    umount2(directory, MntFlags::MNT_DETACH)?;
-    Ok(result)
 }

@@ -1,5 +1,6 @@
 //! Performs backups and restores with restic. [`upkeep::backup`] makes the decisions.
 
+mod aside;
 pub(crate) mod cancel;
 pub(crate) mod coverage;
 mod download;
@@ -10,6 +11,7 @@ mod lock;
 mod manifest;
 mod mount_table;
 pub(crate) mod node_restore;
+mod pause;
 mod placement;
 mod plan;
 pub(crate) mod repository;
@@ -21,6 +23,8 @@ mod saver;
 pub(crate) mod sources;
 pub(crate) mod task;
 mod tree;
+mod users;
+mod view;
 pub(crate) mod volume_restore;
 
 pub(crate) use lock::{Lock, described};

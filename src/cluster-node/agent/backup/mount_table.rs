@@ -15,7 +15,7 @@ pub(super) fn own() -> Vec<Mount> {
     of(Path::new(SELF))
 }
 
-fn of(process: &Path) -> Vec<Mount> {
+pub(super) fn of(process: &Path) -> Vec<Mount> {
     mounts::read(&String::from_utf8_lossy(&fs::read(process.join("mountinfo")).unwrap_or_default()))
 }
 
@@ -67,7 +67,7 @@ pub(super) fn aliases(table: &[Mount], path: &Path) -> Vec<PathBuf> {
 }
 
 /// Whether the link `name` in the `/proc` directory of `process` leads to another inode than this process's link.
-fn differs_from_own(process: &Path, name: &str) -> bool {
+pub(super) fn differs_from_own(process: &Path, name: &str) -> bool {
     let inode = |directory: &Path| fs::metadata(directory.join(name)).ok().map(|it| (it.dev(), it.ino()));
     let Some(other) = inode(process) else { return false };
     Some(other) != inode(Path::new(SELF))

@@ -26,8 +26,10 @@ const STAGE: &str = ".restoring";
 const ASIDE: &str = ".set-aside";
 /// The suffix of a directory with the files of a damaged backup.
 const INCOMPLETE: &str = ".incomplete";
-/// The working directories of restores. Backups exclude them.
-pub(super) const OF_RESTORES: [&str; 2] = [STAGE, ASIDE];
+/// The name of the directory that holds the [copies](super::aside) of a running backup.
+pub(super) const COPIES: &str = ".backing-up";
+/// The working directories of restores, and [`COPIES`]. Backups exclude them.
+pub(super) const OF_RESTORES: [&str; 3] = [STAGE, ASIDE, COPIES];
 
 /// Whether `directory` cannot be renamed: it is a mount point, or it is [`KEPT`], whose subdirectories are mounted
 /// elsewhere.

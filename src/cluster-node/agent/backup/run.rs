@@ -7,16 +7,15 @@ use std::path::{Path, PathBuf};
 use log::{info, warn};
 
 use super::coverage::Coverage;
-use super::frozen::Obstacle;
 use super::host_paths;
 use super::housekeeping::Housekeeping;
 use super::lock::Lock;
-use super::mount_table;
 use super::repository::Writer;
 use super::restic::{Error, Request, Restic};
-use super::saver::Saver;
+use super::saver::{Attempt, Member, Saver};
 use super::sources::{self, Source};
 use super::tree::Tree;
+use super::{aside, users};
 use base::logging::reason;
 use config::Config;
 use mesh::NodeId;
@@ -27,7 +26,7 @@ use render::size;
 use upkeep::backup::copy::{self, Kind, Snapshot};
 use upkeep::backup::line::Line;
 use upkeep::backup::node_restore::Intent;
-use upkeep::backup::record::{Position, Predecessor, Saved};
+use upkeep::backup::record::{Position, Predecessor, Saved, Summary};
 use upkeep::backup::state::{Fork, Live, LiveCause, Rival, State};
 use upkeep::backup::volume;
 
@@ -35,6 +34,10 @@ const KEEP_ADVICE: &str = "keep backup.to, backup.password, backup.env and the n
                            such as in a password manager: without them no backup can be restored";
 /// The first upload of a source of this size may take days.
 const LARGE_BYTES: u64 = 1 << 30;
+/// This many sources of the owner get a new snapshot in a run whether or not they have changed: those with the oldest
+/// ones. restic then finds out if the repository has lost their data. It cannot do that for all, because each of its starts
+/// loads the index of the whole repository.
+const DUE_SOURCES: usize = 3;
 
 struct Run<'a> {
     paths: &'a Paths,
@@ -48,6 +51,8 @@ struct Run<'a> {
     all: Vec<Snapshot>,
     /// The snapshots that the next record lists.
     saved: Vec<Saved>,
+    /// The summaries that the next record lists.
+    summaries: Vec<Summary>,
     /// The ids of the attempts that a copy with all files has replaced.
     replaced: Vec<String>,
     /// The sources whose files changed while they were read.
@@ -162,6 +167,7 @@ impl<'a> Run<'a> {
             writer,
             all,
             saved: Vec::new(),
+            summaries: Vec::new(),
             replaced: Vec::new(),
             live: Vec::new(),
             borders: Vec::new(),
@@ -206,12 +212,18 @@ impl<'a> Run<'a> {
         }
 
         host_paths::learn(self.paths, self.config);
-        let etcd = sources::etcd(self.paths);
-        let files = sources::files(self.paths, self.config, &self.settings.backup);
-        for source in etcd.into_iter().chain(files) {
-            let saved = self.save(&source);
-            source.clear();
+        if let Some(etcd) = sources::etcd(self.paths) {
+            let saved = self.save(&[&etcd], &[]);
+            etcd.clear();
             saved?;
+        }
+
+        let files = sources::files(self.paths, self.config, &self.settings.backup);
+        let directories = Vec::from_iter(files.iter().map(|source| source.path.as_path()));
+        directories.iter().copied().for_each(aside::clear);
+        let due = self.due(&directories);
+        for group in users::groups(&directories) {
+            self.save(&Vec::from_iter(group.iter().filter_map(|index| files.get(*index))), &due)?;
         }
 
         let coverage = Coverage::new(self.paths, self.config, &self.settings.backup);
@@ -228,53 +240,99 @@ impl<'a> Run<'a> {
         if is_usable { Ok(()) } else { Err(Unusable) }
     }
 
-    fn save(&mut self, source: &Source) -> Result<(), Unusable> {
-        let path = source.path.to_string_lossy();
-        let name = volume::name(&path);
-        if let Err(cause) = source.prepare(self.paths, self.config, &self.settings.backup) {
-            // A claim may have been deleted since the run has listed the volumes.
-            let is_deleted_claim = volume::claim(&path).is_some() && source.path.symlink_metadata().is_err();
-            if !is_deleted_claim {
-                self.failures.push(format!("{name} is not saved: {cause}"));
-            }
-            return Ok(());
+    /// The directories that get a new snapshot even if they have not changed. A new snapshot uploads again what a damaged
+    /// repository has lost, so all get one while the check fails.
+    fn due<'d>(&self, directories: &[&'d Path]) -> Vec<&'d Path> {
+        let mut due = directories.to_vec();
+        if self.state.check_failure.is_none() {
+            let line = self.line();
+            due.sort_by_cached_key(|directory| line.snapshots.iter().rposition(|it| Path::new(&it.path) == *directory));
+            due.truncate(DUE_SOURCES);
         }
+        due
+    }
 
-        let tree = Tree::saved(&source.path, &source.excluded);
-        self.borders.extend(tree.borders);
-        self.caches.extend(tree.caches);
+    /// Whether `source` can be saved. Otherwise this records the failure.
+    fn prepare(&mut self, source: &Source) -> bool {
+        let Err(cause) = source.prepare(self.paths, self.config, &self.settings.backup) else { return true };
+
+        // A claim may have been deleted since the run has listed the volumes.
+        let path = source.path.to_string_lossy();
+        let is_deleted_claim = volume::claim(&path).is_some() && source.path.symlink_metadata().is_err();
+        if !is_deleted_claim {
+            self.failures.push(format!("{} is not saved: {cause}", volume::name(&path)));
+        }
+        false
+    }
+
+    /// Saves the sources of one app as they were at one instant.
+    fn save(&mut self, group: &[&Source], due: &[&Path]) -> Result<(), Unusable> {
+        let group = Vec::from_iter(group.iter().copied().filter(|source| self.prepare(source)));
+        let mut trees = Vec::from_iter(group.iter().map(|source| Tree::saved(&source.path, &source.excluded)));
+        self.borders.extend(trees.iter_mut().flat_map(|tree| tree.borders.drain(..)));
+        self.caches.extend(trees.iter_mut().flat_map(|tree| tree.caches.drain(..)));
         // Without a record, a node that is lost during its first upload could not be restored at all.
-        if tree.contents.bytes > LARGE_BYTES && self.line().snapshots.is_empty() {
+        if trees.iter().any(|tree| tree.contents.bytes > LARGE_BYTES) && self.line().snapshots.is_empty() {
             self.save_record()?;
         }
 
-        let earlier = self.line().of_sources(|it| it.path == path && !source.is_staged());
-        let mut saver = Saver::new(&self.restic, self.lock, &earlier, &path, &source.excluded, &name);
-        let result = saver.save(&tree.contents);
-        let Saver { rejected, obstacle, .. } = saver;
-        if result.as_ref().is_ok_and(|copy| copy.kind.has_data()) {
-            self.replaced.extend(rejected.iter().map(|attempt| attempt.id.clone()));
+        let line = self.line();
+        let mut members = Vec::new();
+        for (source, tree) in group.iter().zip(&trees) {
+            let earlier = line.of_sources(|it| Path::new(&it.path) == source.path && !source.is_staged());
+            members.push(Member::new(source, tree.contents, &earlier, due.contains(&source.path.as_path())));
         }
-        for attempt in rejected {
-            self.add(source, Snapshot { id: attempt.id.clone(), tagged: attempt.tagged, ..Snapshot::default() });
-            self.saved.push(Saved { id: attempt.id, kind: Kind::Partial, disk_bytes: tree.disk_bytes });
-        }
+        let mut saver = Saver::new(&self.restic, self.lock, &self.writer.node_id, &members);
+        let results = saver.save();
+        let Saver { mut rejected, obstacle, .. } = saver;
 
+        for (index, ((source, tree), result)) in group.iter().zip(&trees).zip(results).enumerate() {
+            for (_, attempt) in rejected.extract_if(.., |(member, _)| *member == index) {
+                if result.as_ref().is_ok_and(|copy| copy.kind.has_data()) {
+                    self.replaced.push(attempt.id.clone());
+                }
+                self.list(source, tree, &Attempt { kind: Kind::Partial, ..attempt });
+            }
+            self.record_result(source, tree, result, obstacle.as_ref())?;
+        }
+        Ok(())
+    }
+
+    fn record_result(
+        &mut self,
+        source: &Source,
+        tree: &Tree,
+        result: Result<Attempt, Error>,
+        obstacle: Option<&base::Error>,
+    ) -> Result<(), Unusable> {
+        let name = volume::name(&source.path.to_string_lossy());
         let copy = match result {
             Ok(copy) => copy,
             Err(error) => return self.record_failure(&name, &error),
         };
-        self.add(source, Snapshot { id: copy.id.clone(), tagged: copy.tagged, ..Snapshot::default() });
-        self.saved.push(Saved { id: copy.id, kind: copy.kind, disk_bytes: tree.disk_bytes });
+        self.list(source, tree, &copy);
         if let Some(error) = &copy.failure {
             return self.record_failure(&name, error);
         }
 
-        info!("saved {name}: {}, {}", size::format(copy.bytes), copy.kind.word());
+        let word = if copy.is_new { copy.kind.word() } else { "unchanged" };
+        info!("saved {name}: {}, {word}", size::format(copy.bytes));
         if copy.kind == Kind::Live {
-            self.live.push(Live { name, cause: self.live_cause(source, obstacle) });
+            let cause = obstacle.map_or("another volume of its app is not saved".to_owned(), base::Error::to_string);
+            self.live.push(Live { name, cause: LiveCause::Failed(cause) });
         }
         Ok(())
+    }
+
+    /// Lists a snapshot of `source` in the next record.
+    fn list(&mut self, source: &Source, tree: &Tree, copy: &Attempt) {
+        if copy.kind == Kind::Complete && !source.is_staged() {
+            self.summaries.push(Summary { id: copy.id.clone(), digest: copy.digest });
+        }
+        if copy.is_new {
+            self.add(source, Snapshot { id: copy.id.clone(), tagged: copy.tagged, ..Snapshot::default() });
+            self.saved.push(Saved { id: copy.id.clone(), kind: copy.kind, disk_bytes: tree.disk_bytes });
+        }
     }
 
     /// Saves the settings, with the run's record in the snapshot's tags. The record is saved even if the settings
@@ -290,6 +348,7 @@ impl<'a> Run<'a> {
 
         let highest = self.state.highest_serial.max(self.state.serial.unwrap_or(0));
         let mut record = self.line().next_record(highest, self.saved.clone());
+        record.summaries.clone_from(&self.summaries);
         record.is_branch &= self.writer.is_branch;
 
         // The serial is unknown until restic has stored the record. If this run is killed before then, the next run
@@ -306,6 +365,7 @@ impl<'a> Run<'a> {
             expected: kind,
             further_tags: record.tags(),
             parent: None,
+            time: None,
         };
         let made = self.restic.backup(&request, &mut self.lock.step(format!("saving {path}"), 0));
         source.clear();
@@ -317,6 +377,7 @@ impl<'a> Run<'a> {
         info!("saved {path}: {}, {}", size::format(made.bytes), kind.word());
         self.state.serial = Some(record.serial);
         self.saved.clear();
+        self.summaries.clear();
         self.add(&source, Snapshot { id: made.id, tagged: kind, record: Some(record), ..Snapshot::default() });
         copy::apply_records(&mut self.all);
         self.keep_id_for_a_rollback();
@@ -349,19 +410,5 @@ impl<'a> Run<'a> {
             first_id: snapshot.id.clone(),
             ..snapshot
         });
-    }
-
-    /// Why `source` was read while it changed, instead of from a disk snapshot.
-    fn live_cause(&self, source: &Source, obstacle: Option<Obstacle>) -> LiveCause {
-        let device = mount_table::device(&source.path);
-        let mut points = self.config.disks.keys().map(String::as_str).chain(["/var"]);
-        let is_on_own_disk = self.paths.is_machine()
-            && points.any(|point| device == mount_table::device(&self.paths.resolve(Path::new(point))));
-
-        match obstacle {
-            Some(Obstacle::Failed(cause)) => LiveCause::Failed(cause.to_string()),
-            _ if is_on_own_disk => LiveCause::NoMapping,
-            _ => LiveCause::Unsupported,
-        }
     }
 }

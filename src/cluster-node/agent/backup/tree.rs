@@ -8,7 +8,7 @@ use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use super::placement::OF_RESTORES;
+use super::placement::{COPIES, OF_RESTORES};
 use base::UnixTime;
 use node::clock;
 use upkeep::backup::copy::Contents;
@@ -29,6 +29,15 @@ pub(super) fn is_cache(directory: &Path) -> bool {
         && start == *CACHE_SIGNATURE
 }
 
+type Visitor<'a> = &'a mut dyn FnMut(&Path, &Metadata);
+
+/// A hash that any change of the entry changes.
+pub(super) fn digest(entry: &Metadata) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    (entry.ino(), entry.ctime(), entry.ctime_nsec(), entry.size()).hash(&mut hasher);
+    hasher.finish()
+}
+
 /// What a walk has found.
 #[derive(Default)]
 pub(super) struct Tree {
@@ -39,37 +48,51 @@ pub(super) struct Tree {
     pub borders: Vec<PathBuf>,
     /// The directories in it that are saved without their files, because of their [`CACHE_TAG`].
     pub caches: Vec<PathBuf>,
+    /// Whether a part could not be walked.
+    pub has_gaps: bool,
     /// The inodes with several hard links that were counted already.
     linked: HashSet<u64>,
 }
 
-/// What a walk leaves out.
+/// What a walk leaves out, and what it calls for the rest.
 struct Rules<'a> {
     excluded: &'a [PathBuf],
     skips_caches: bool,
+    visit: Visitor<'a>,
 }
 
 impl Tree {
     /// Walks `top`, except for the directories of restores in it.
     pub(super) fn of(top: &Path) -> Tree {
-        Tree::walk(top, &Rules { excluded: &[], skips_caches: false })
+        Tree::walk(top, &mut Rules { excluded: &[], skips_caches: false, visit: &mut |_, _| {} })
     }
 
     /// Walks what a backup of `top` has. `excluded` is relative to `top`.
     pub(super) fn saved(top: &Path, excluded: &[PathBuf]) -> Tree {
-        Tree::walk(top, &Rules { excluded, skips_caches: true })
+        Tree::visiting(top, excluded, &mut |_, _| {})
     }
 
-    fn walk(top: &Path, rules: &Rules) -> Tree {
+    /// Like [`Tree::saved`], and calls `visit` for `top`, each entry and each border, with the path relative to `top`. A
+    /// directory precedes its entries.
+    pub(super) fn visiting(top: &Path, excluded: &[PathBuf], visit: Visitor) -> Tree {
+        Tree::walk(top, &mut Rules { excluded, skips_caches: true, visit })
+    }
+
+    fn walk(top: &Path, rules: &mut Rules) -> Tree {
         let mut tree = Tree::default();
         let Ok(found) = top.symlink_metadata() else { return tree };
         let device = found.dev();
+        (rules.visit)(Path::new(""), &found);
 
         let mut pending = vec![(top.to_owned(), found)];
         while let Some((directory, found)) = pending.pop() {
             // The times of a cache change with its entries, so only its tag counts.
             if rules.skips_caches && is_cache(&directory) {
-                directory.join(CACHE_TAG).symlink_metadata().iter().for_each(|tag| tree.add(tag));
+                let path = directory.join(CACHE_TAG);
+                if let Ok(tag) = path.symlink_metadata() {
+                    (rules.visit)(path.strip_prefix(top).unwrap_or(&path), &tag);
+                    tree.add(&tag);
+                }
                 tree.caches.push(directory);
                 continue;
             }
@@ -77,6 +100,7 @@ impl Tree {
             tree.add(&found);
             // A part that cannot be walked counts as a file that has changed.
             if tree.read(&directory, top, device, rules, &mut pending).is_err() {
+                tree.has_gaps = true;
                 tree.contents.files += 1;
                 // The uptime differs at each walk, and so the digest does too.
                 tree.contents.digest ^= clock::clocks().boot().millis();
@@ -91,12 +115,14 @@ impl Tree {
         directory: &Path,
         top: &Path,
         device: u64,
-        rules: &Rules,
+        rules: &mut Rules,
         pending: &mut Vec<(PathBuf, Metadata)>,
     ) -> io::Result<()> {
         let inner = directory.strip_prefix(top).unwrap_or(directory);
         let excluded_here = rules.excluded.iter().filter(|path| path.parent() == Some(inner));
         let mut skipped = Vec::from_iter(excluded_here.filter_map(|path| path.file_name()));
+        // The copies of a source that lies within this one may be at any depth.
+        skipped.push(OsStr::new(COPIES));
         if directory == top {
             skipped.extend(OF_RESTORES.map(OsStr::new));
         }
@@ -108,6 +134,7 @@ impl Tree {
             }
 
             let found = entry.metadata()?;
+            (rules.visit)(&inner.join(entry.file_name()), &found);
             match (found.dev() == device, found.is_dir()) {
                 (true, true) => pending.push((entry.path(), found)),
                 (true, false) => self.add(&found),
@@ -120,9 +147,7 @@ impl Tree {
 
     fn add(&mut self, entry: &Metadata) {
         let contents = &mut self.contents;
-        let mut hasher = DefaultHasher::new();
-        (entry.ino(), entry.ctime(), entry.ctime_nsec(), entry.size()).hash(&mut hasher);
-        contents.digest = contents.digest.wrapping_add(hasher.finish());
+        contents.digest = contents.digest.wrapping_add(digest(entry));
         let ctime = UnixTime::from_secs(entry.ctime().try_into().unwrap_or(0));
         contents.changed = contents.changed.max(ctime);
 

@@ -1,8 +1,8 @@
 //! The device-mapper devices on which `/var` and the further disks are mounted.
 //!
 //! Each device maps every sector to itself, and so changes nothing on the disk. A backup replaces the device's table in
-//! order to take a snapshot. A mounted partition cannot be mapped, so a machine that makes backups maps each partition
-//! before it mounts it.
+//! order to take a snapshot. A mounted partition cannot be mapped, so a machine maps each partition before it mounts
+//! it.
 
 // This runs on a machine before PID 1, where a panic would end the boot.
 #![cfg_attr(not(test), deny(clippy::disallowed_macros, clippy::exit, clippy::expect_used, clippy::unwrap_used))]
@@ -27,7 +27,12 @@ impl Mapped {
 
     /// The mappings of `/var` and of the further disks.
     pub fn of_data() -> impl Iterator<Item = Mapped> {
-        Mapped::all().filter(|mapped| mapped.name().starts_with(NAME))
+        Mapped::starting_with(NAME)
+    }
+
+    /// The devices whose names begin with `prefix`.
+    pub fn starting_with(prefix: &str) -> impl Iterator<Item = Mapped> {
+        Mapped::all().filter(move |mapped| mapped.name().starts_with(prefix))
     }
 
     /// The mapping among [`Mapped::of_data`] that has this `MAJOR:MINOR`.

@@ -43,8 +43,8 @@ fn read(paths: &Paths) -> Option<DataPartition> {
     })
 }
 
-/// The name of the partition that holds the mounted `device`. A machine that makes backups mounts a device-mapper
-/// device, which stays when its disk is gone. The name is then empty.
+/// The name of the partition that holds the mounted `device`. A machine mounts a device-mapper device,
+/// which stays when its disk is gone. The name is then empty.
 fn partition_below(paths: &Paths, device: &str) -> String {
     let slaves = paths.resolve(Path::new(&format!("/sys/class/block/{device}/slaves")));
     match files::entries(slaves).next() {

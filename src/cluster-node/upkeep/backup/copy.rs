@@ -49,6 +49,12 @@ pub struct Snapshot {
     /// Its place among the snapshots of its node; `None` if no record names it.
     #[serde(skip)]
     pub position: Option<Position>,
+    /// The [`Contents::digest`] of its source, if it is complete and a record has that.
+    #[serde(skip)]
+    pub digest: Option<u64>,
+    /// The time of the last later run that has found its source unchanged, and has made no new snapshot of it.
+    #[serde(skip)]
+    pub unchanged_until: Option<UnixTime>,
 }
 
 impl Snapshot {
@@ -64,7 +70,8 @@ impl Snapshot {
 
     /// Its kind and its time, as in `the live backup of 2026-03-01T02:00:00 UTC`.
     pub fn described(&self) -> String {
-        format!("the {} backup of {} UTC", self.kind.word(), date::format(self.time))
+        let unchanged = self.unchanged_until.map(|time| format!(" (unchanged until {})", date::format(time)));
+        format!("the {} backup of {} UTC{}", self.kind.word(), date::format(self.time), unchanged.unwrap_or_default())
     }
 }
 
@@ -79,6 +86,14 @@ pub fn apply_records(all: &mut [Snapshot]) {
         }
     }
 
+    // For each snapshot that a record summarizes: the serial and the time of the last such run, and the digest.
+    let mut summaries = BTreeMap::new();
+    for (time, record) in all.iter().filter_map(|it| Some((it.time, it.record.as_ref()?))) {
+        for summary in &record.summaries {
+            summaries.insert(short(&summary.id).to_owned(), (record.serial, time, summary.digest));
+        }
+    }
+
     for snapshot in all {
         let key = (snapshot.node_id.as_str(), short(&snapshot.first_id));
         snapshot.kind = snapshot.tagged;
@@ -89,6 +104,10 @@ pub fn apply_records(all: &mut [Snapshot]) {
             snapshot.position = Some(Position::of_run(serial));
             snapshot.kind = saved.kind;
             snapshot.disk_bytes = Some(saved.disk_bytes);
+            if let Some(&(last_serial, time, digest)) = summaries.get(key.1) {
+                snapshot.digest = Some(digest);
+                snapshot.unchanged_until = (last_serial != serial).then_some(time);
+            }
         } else if snapshot.predates_records {
             // A snapshot of 0.3.0 comes after the last record that was written before it.
             let earlier =

@@ -227,6 +227,7 @@ impl<'a> Line<'a> {
             is_branch: self.predecessor.is_some(),
             unrecorded_until: unrecorded.map(|it| it.time).max().unwrap_or(UnixTime::EPOCH),
             saved,
+            summaries: Vec::new(),
         }
     }
 
@@ -294,7 +295,8 @@ impl<'a> Line<'a> {
     /// The owner's directories that had files in the last days of this line.
     pub fn recent_sources(&self) -> Vec<&'a str> {
         let last_run = self.snapshots.iter().rfind(|it| it.source == SETTINGS).map_or(UnixTime::EPOCH, |it| it.time);
-        let is_recent = |it: &&Snapshot| it.is_of_files() && it.time.abs_diff(last_run) < WEEK;
+        let is_recent =
+            |it: &&Snapshot| it.is_of_files() && it.unchanged_until.unwrap_or(it.time).abs_diff(last_run) < WEEK;
         self.last_copies().into_values().filter(is_recent).map(|it| it.source.as_str()).collect()
     }
 

@@ -9,6 +9,7 @@
 //! | `branch` | [`Record::is_branch`] |
 //! | `legacy=TIME` | the latest time among the node's snapshots of 0.3.0 |
 //! | `SNAPSHOT=KIND:BYTES` | one for each source: a [`Saved`] |
+//! | `SNAPSHOT=files:DIGEST` | one for each complete source, also if its snapshot is of an earlier run: a [`Summary`] |
 
 use serde::{Deserialize, Serialize};
 
@@ -21,6 +22,7 @@ pub const NODE_TAG: &str = "node=";
 /// The tag of a snapshot that counts only if a record names it.
 pub const FORMAT_TAG: &str = "format=2";
 const BRANCH_TAG: &str = "branch";
+const SUMMARY_PREFIX: &str = "files:";
 /// The number of digits by which a record names a snapshot.
 const ID_DIGITS: usize = 16;
 
@@ -63,6 +65,17 @@ pub struct Record {
     pub unrecorded_until: UnixTime,
     /// Its snapshots.
     pub saved: Vec<Saved>,
+    /// The complete snapshots that show the sources as this run has found them.
+    pub summaries: Vec<Summary>,
+}
+
+/// What a source looked like while a snapshot was true of it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Summary {
+    /// The id of the snapshot, or a prefix of the id.
+    pub id: String,
+    /// See [`Contents::digest`](super::kind::Contents::digest).
+    pub digest: u64,
 }
 
 /// The snapshot of one source.
@@ -95,6 +108,7 @@ impl Record {
         }
 
         tags.extend(self.saved.iter().map(|it| format!("{}={}:{}", short(&it.id), it.kind.word(), it.disk_bytes)));
+        tags.extend(self.summaries.iter().map(|it| format!("{}={SUMMARY_PREFIX}{}", short(&it.id), it.digest)));
         tags
     }
 
@@ -109,6 +123,7 @@ impl Record {
             is_branch: tags.iter().any(|tag| tag == BRANCH_TAG),
             unrecorded_until: value("legacy").and_then(number).map_or(UnixTime::EPOCH, UnixTime::from_secs),
             saved: pairs().filter_map(|(id, value)| parse_saved(id, value)).collect(),
+            summaries: pairs().filter_map(|(id, value)| parse_summary(id, value)).collect(),
         })
     }
 }
@@ -128,9 +143,13 @@ fn parse_saved(id: &str, value: &str) -> Option<Saved> {
     Some(Saved { id: id.to_owned(), kind: Kind::parse(kind)?, disk_bytes: number(disk_bytes)? })
 }
 
+fn parse_summary(id: &str, value: &str) -> Option<Summary> {
+    Some(Summary { id: id.to_owned(), digest: number(value.strip_prefix(SUMMARY_PREFIX)?)? })
+}
+
 #[cfg(test)]
 mod tests {
-    use super::{Kind, Position, Predecessor, Record, Saved, UnixTime};
+    use super::{Kind, Position, Predecessor, Record, Saved, Summary, UnixTime};
 
     #[test]
     fn a_record_survives_its_tags_and_those_of_the_owner() {
@@ -143,9 +162,13 @@ mod tests {
             is_branch: true,
             unrecorded_until: UnixTime::from_secs(99),
             saved: vec![Saved { id: "0123456789abcdef".to_owned(), kind: Kind::Live, disk_bytes: 4096 }],
+            summaries: vec![Summary { id: "fedc".to_owned(), digest: 5 }],
         };
         let mut tags = record.tags();
-        assert_eq!(tags, ["run=12", "after=old:7:3", "branch", "legacy=99", "0123456789abcdef=live:4096"]);
+        assert_eq!(
+            tags,
+            ["run=12", "after=old:7:3", "branch", "legacy=99", "0123456789abcdef=live:4096", "fedc=files:5"]
+        );
 
         tags.extend(["keep", "why=before:upgrade", "node=n"].map(str::to_owned));
         assert_eq!(Record::parse(&tags), Some(record));

@@ -216,21 +216,22 @@ pub struct Live {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum LiveCause {
-    /// The machine has booted without the mapping of that file system.
-    NoMapping,
-    /// The snapshot has failed, for this cause.
+    /// No copy of one instant could be made, for this cause.
     Failed(String),
-    /// The node is no machine, or the owner has mounted the file system.
+    /// A version before 0.5.0 has not tried to make one.
+    #[serde(alias = "no_mapping")]
     Unsupported,
 }
 
 impl LiveCause {
     fn finding(&self, names: &[String]) -> Finding {
-        let dump = "have each database write a dump into a volume";
         let (key, cause, remedy) = match self {
-            LiveCause::NoMapping => ("live-boot", String::new(), "reboot once, so that backups read a snapshot"),
-            LiveCause::Failed(cause) => ("live-failed", format!(", and its snapshot has failed ({cause})"), dump),
-            LiveCause::Unsupported => ("live", String::new(), dump),
+            LiveCause::Failed(cause) => (
+                "live-failed",
+                format!(", and no copy of one instant could be made ({cause})"),
+                "remove that cause, or have each database write a dump into a volume",
+            ),
+            LiveCause::Unsupported => ("live", String::new(), "run 'node-agent backup now'"),
         };
         let text =
             format!("files in {} changed during the backup{cause}, so a database may be saved corrupt", listed(names));

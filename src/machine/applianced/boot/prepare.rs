@@ -118,15 +118,6 @@ pub fn prepare(paths: &Paths, is_after_crash: bool) -> Result<(), Failure> {
     {
         status.problems.extend(try_kernel_arguments(paths, &status, wanted));
     }
-    // New settings for backups need /var mounted again, through a mapping. A machine that installs itself skips that,
-    // because it boots again. If the mount fails, the machine reboots: the units would otherwise make a new identity.
-    if status.in_memory.is_none()
-        && !is_after_crash
-        && !installs
-        && let Err(error) = storage::mapping::interpose_for_new_settings(paths)
-    {
-        return Err(reboot_after(&format!("unable to mount /var again: {}; the machine reboots", reason(&error))));
-    }
 
     if !is_after_crash {
         open_pstore(paths);

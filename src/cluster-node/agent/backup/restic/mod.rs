@@ -18,6 +18,7 @@ use serde::Deserialize;
 
 use super::lock::Lock;
 use super::placement::OF_RESTORES;
+use base::UnixTime;
 use base::logging::reason;
 use base::text::number;
 use config::backup::Destination;
@@ -31,9 +32,9 @@ pub(crate) use process::Restic;
 use process::{OPEN_TIMEOUT, Timeout};
 pub(super) use stderr::Files;
 use upkeep::backup::copy::{Kind, Snapshot};
-use upkeep::backup::listing;
 use upkeep::backup::record::{FORMAT_TAG, NODE_TAG};
 use upkeep::backup::state::{CHECKED_PARTS, REPAIR};
+use upkeep::backup::{date, listing};
 
 /// The maximum number of snapshots that one command names. An append-only server may have any number of expired
 /// snapshots.
@@ -64,7 +65,9 @@ pub(super) struct Request<'a> {
     pub expected: Kind,
     pub further_tags: Vec<String>,
     /// Files that have not changed since this snapshot are not read.
-    pub parent: Option<&'a Snapshot>,
+    pub parent: Option<&'a str>,
+    /// The time of the snapshot, if it is not the start of restic.
+    pub time: Option<UnixTime>,
 }
 
 /// A new snapshot.
@@ -194,9 +197,10 @@ impl<'a> Restic<'a> {
         let mut options = Vec::from_iter(tags.map(|tag| format!("--tag={tag}")));
         options.push(format!("--host={}", self.settings.node));
         match request.parent {
-            Some(parent) => options.push(format!("--parent={}", parent.id)),
+            Some(parent) => options.push(format!("--parent={parent}")),
             None => options.push("--force".to_owned()),
         }
+        options.extend(request.time.map(|time| format!("--time={}", date::format(time).replace('T', " "))));
         let excluded = request.excluded.iter().map(PathBuf::as_path).chain(OF_RESTORES.map(Path::new));
         options.extend(excluded.map(|inner| format!("--exclude={}", pattern(&Path::new(request.path).join(inner)))));
 

@@ -1,0 +1,109 @@
+//! Copies one entry of a directory, with all that restic saves of it.
+
+use std::fs::{self, File, Metadata, Permissions};
+use std::io::{self, Read, Seek, SeekFrom};
+use std::os::fd::{AsFd, AsRawFd};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, lchown, symlink};
+use std::path::{Path, PathBuf};
+use std::time::Instant;
+
+use nix::errno::Errno;
+use nix::fcntl::{AT_FDCWD, OFlag, OpenHow, ResolveFlag, openat2, readlinkat};
+use nix::sys::stat::{Mode, SFlag, UtimensatFlags, mknod, utimensat};
+use nix::sys::time::TimeSpec;
+use nix::unistd::{Whence, lseek};
+
+use crate::backup::pause;
+use base::UnixTime;
+use sys::file::xattr;
+
+/// The deadline is checked after each piece of this size.
+const PIECE_BYTES: u64 = 16 << 20;
+
+pub(super) fn changed_at(entry: &Metadata) -> UnixTime {
+    UnixTime::from_secs(entry.ctime().try_into().unwrap_or(0))
+}
+
+/// A handle of the entry itself, whatever its type. No link is followed: a pod can replace any of its directories by a
+/// link to those of the node.
+pub(super) fn locate(top: impl AsFd, path: &Path) -> io::Result<File> {
+    let path = if path.as_os_str().is_empty() { Path::new(".") } else { path };
+    let flags = OFlag::O_PATH | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
+    Ok(openat2(top, path, OpenHow::new().flags(flags).resolve(ResolveFlag::RESOLVE_NO_SYMLINKS))?.into())
+}
+
+/// The path by which system calls reach the entry of a handle.
+pub(super) fn path_of(handle: &File) -> PathBuf {
+    format!("/proc/self/fd/{}", handle.as_raw_fd()).into()
+}
+
+/// Whether the error means that an entry was removed or replaced since it was listed.
+pub(super) fn has_moved(error: &io::Error) -> bool {
+    matches!(error.raw_os_error(), Some(libc::ENOENT | libc::ENOTDIR | libc::ELOOP))
+}
+
+/// Creates `to` as a copy of the entry that was `listed`. The copy of a directory is empty.
+pub(super) fn copy(handle: &File, listed: &Metadata, to: &Path, deadline: Instant) -> io::Result<()> {
+    let present = handle.metadata()?;
+    if present.ino() != listed.ino() || present.file_type() != listed.file_type() {
+        return Err(Errno::ENOENT.into());
+    }
+
+    if listed.is_dir() {
+        fs::create_dir(to)?;
+    } else if listed.is_file() {
+        copy_data(&File::open(path_of(handle))?, &File::create_new(to)?, listed.size(), deadline)?;
+    } else if listed.is_symlink() {
+        symlink(readlinkat(handle, "")?, to)?;
+    } else {
+        mknod(to, SFlag::from_bits_truncate(listed.mode() & libc::S_IFMT), Mode::empty(), listed.rdev())?;
+    }
+
+    // chown clears the set-user-ID bit and the capabilities, so it comes first.
+    lchown(to, Some(listed.uid()), Some(listed.gid()))?;
+    if !listed.is_symlink() {
+        fs::set_permissions(to, Permissions::from_mode(listed.mode()))?;
+    }
+    if listed.is_dir() || listed.is_file() {
+        copy_attributes(&File::open(path_of(handle))?, &File::open(to)?)?;
+    }
+    set_times(to, listed)
+}
+
+pub(super) fn set_times(path: &Path, listed: &Metadata) -> io::Result<()> {
+    let modified = TimeSpec::new(listed.mtime(), listed.mtime_nsec());
+    Ok(utimensat(AT_FDCWD, path, &modified, &modified, UtimensatFlags::NoFollowSymlink)?)
+}
+
+fn copy_attributes(from: &File, to: &File) -> io::Result<()> {
+    // Not every file system has extended attributes.
+    for name in xattr::names(from).unwrap_or_default() {
+        xattr::copy(from, to, &name)?;
+    }
+    Ok(())
+}
+
+/// Copies the first `size` bytes, and keeps the holes. On XFS and btrfs, the two files then share their blocks.
+fn copy_data(mut from: &File, mut to: &File, size: u64, deadline: Instant) -> io::Result<()> {
+    let mut offset = 0;
+    while let Some(start) = seek(from, offset, Whence::SeekData)?.filter(|start| *start < size) {
+        if Instant::now() >= deadline {
+            return Err(pause::too_long());
+        }
+
+        let hole = seek(from, start, Whence::SeekHole)?.unwrap_or(size);
+        offset = hole.clamp(start + 1, size.min(start + PIECE_BYTES));
+        from.seek(SeekFrom::Start(start))?;
+        to.seek(SeekFrom::Start(start))?;
+        io::copy(&mut from.take(offset - start), &mut to)?;
+    }
+    to.set_len(size)
+}
+
+/// `None` at the end of the file.
+fn seek(file: &File, offset: u64, whence: Whence) -> io::Result<Option<u64>> {
+    match lseek(file, offset.cast_signed(), whence) {
+        Err(Errno::ENXIO) => Ok(None),
+        found => Ok(Some(found?.cast_unsigned())),
+    }
+}
