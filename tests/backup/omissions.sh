@@ -175,6 +175,27 @@ new_container() {
     night one
 }
 
+# `in_k3s_container COMMAND [WRAPPER...]` runs COMMAND behind the entrypoint of the image with k3s, on a new layer. $root
+# is the volume, and the owner has mounted `own` on /srv and below /mnt.
+in_k3s_container() {
+    local layer
+    layer=$(mktemp -d "$work/layer.XXXX") || return
+    cp "$here/../../images/keep-directories" "$layer" || return
+    # shellcheck disable=SC2016 # the inner shell expands them
+    unshare --mount bash -ec 'mount --bind "$0" "$0"; cd "$0"; mkdir -p old usr proc dev run var srv "mnt/a share"
+        mount --rbind /usr usr; ln -s usr/{bin,lib,lib64} .; mount -t proc proc proc; touch dev/null
+        mount --bind "$1" var; mount --bind ../own srv; mount --bind ../own "mnt/a share"
+        pivot_root . old; umount --lazy /old; exec "${@:3}" /keep-directories bash -ec "$2"' "$layer" "$root" "$@"
+}
+
+kept_directories() {
+    put own mine || return
+    in_k3s_container 'touch /{data,home,mnt,opt}/one' || return
+    in_k3s_container 'cat /{data,home,mnt,opt}/one /srv/file "/mnt/a share/file"' || return
+    says 'warning: /mnt is not on the volume' \
+        in_k3s_container 'cat /{data,home,opt}/one /srv/file "/mnt/a share/file"' setpriv --bounding-set=-sys_admin
+}
+
 mount_in_a_volume() {
     put "$photos" photo || return
     mount_disk "$photos/archive" || return
@@ -325,7 +346,7 @@ full_repository() {
     succeeds
 }
 
-scenes host_paths excluded no_second_copy upload_limit
-scenes disk_on_data mount_in_a_volume volume_elsewhere unmounted_volumes unmounted_destination deleted_files temporary_files \
+scenes host_paths excluded no_second_copy upload_limit mounted_node_yaml linked_node_yaml new_container
+scenes kept_directories disk_on_data mount_in_a_volume volume_elsewhere unmounted_volumes unmounted_destination deleted_files temporary_files \
     placeholder password_of_the_server other_restic full_repository
 summary

@@ -15,7 +15,7 @@ use node::Paths;
 use node::files::{self, Location};
 use node::machine::config_state;
 use node::state::stored::K3S_SETUP;
-use node::state::{backup, host_address, keyring, seeds};
+use node::state::{backup, config_store, host_address, keyring, seeds};
 use upkeep::backup::node_restore::{MANIFEST, Manifest};
 
 /// The path of k3s's list of registries, and its name in the backup.
@@ -44,8 +44,8 @@ pub(super) fn stage_settings(
             write("cluster.yaml", layer.file.as_bytes())?;
         }
         save_partition(&directory.join("config"))?;
-    } else {
-        copy_if_present(&paths.node_yaml(), &directory.join("node.yaml"))?;
+    } else if let Some(content) = config_store::read(paths)? {
+        write("node.yaml", &content)?;
     }
 
     for (from, name) in k3s::REGISTRATION_FILES.into_iter().chain([REGISTRIES]) {

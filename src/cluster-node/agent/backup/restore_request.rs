@@ -336,7 +336,7 @@ fn read_settings(directory: &Path) -> base::Result<Saved> {
 fn present_node_yaml(paths: &Paths) -> base::Result<Zeroizing<Vec<u8>>> {
     let content = match paths.platform() {
         Platform::Machine => config_state::peek(paths).map(|state| Zeroizing::new(state.confirmed().to_vec())),
-        Platform::Container => files::read_bytes(&paths.node_yaml()).map(Option::unwrap_or_default),
+        Platform::Container => node::state::config_store::read(paths).map(Option::unwrap_or_default),
     };
     content.map_err(|error| format!("this node's node.yaml: {}", reason(&error)).into())
 }

@@ -1,7 +1,7 @@
 //! `node-agent init`: creates the files that a node needs before gossip and WireGuard start, from the environment and
 //! the existing files. Running it again with the same environment changes nothing.
 
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -15,10 +15,10 @@ use config::environment::{self, Change, misspelt};
 use config::{Config, Platform, inherited};
 use mesh::Identity;
 use node::failure::unwritable;
-use node::files::{self, Location, restrict_secret_file};
+use node::files::{self, restrict_secret_file};
 use node::machine::{appliance_status, disk_facts};
 use node::state::host_address::reachable;
-use node::state::{advertised_name, config_file, keyring, local_node, node_restore, serf_config};
+use node::state::{advertised_name, config_file, config_store, keyring, local_node, node_restore, serf_config};
 use node::{Failure, Host, Node, Paths, random};
 
 /// Timeout for the host's first IP address. DHCP takes a few seconds, and so does an interface that has just come up.
@@ -37,12 +37,12 @@ pub fn init(host: &Host) -> Result<(), Failure> {
     }
 
     if host.platform() == Platform::Container {
-        let path = paths.node_yaml();
-        let store = |content: &[u8]| files::replace_bytes(&path, content, true, Location::Configuration);
-        if let Err(error) = node_restore::adopt(paths, store) {
-            warn!("unable to write the restored settings to {}: {error}", path.display());
+        config_store::bring_back(paths);
+        if let Err(error) = node_restore::adopt(paths, |content| config_store::write_restored(paths, content)) {
+            warn!("unable to write the restored settings to {}: {error}", paths.node_yaml().display());
         }
-        drop_invited_ports(&path);
+        drop_invited_ports(paths);
+        config_store::keep(paths);
     }
 
     let (file, changes) = config_file::effective(paths, config_file::read(paths)?.unwrap_or_default())?;
@@ -85,12 +85,13 @@ pub fn init(host: &Host) -> Result<(), Failure> {
 
 /// Removes an invitation's list of ports from node.yaml. The firewall ignores that list anyway, so it may stay in a file
 /// that cannot be written.
-fn drop_invited_ports(path: &Path) {
-    let content = files::read_bytes(path).ok().flatten();
+fn drop_invited_ports(paths: &Paths) {
+    let path = paths.node_yaml();
+    let content = config_store::read(paths).ok().flatten();
     let Some(content) = content.and_then(|old| inherited::without_invited_ports(&old)).map(Zeroizing::new) else {
         return;
     };
-    if files::replace_bytes(path, &content, true, Location::Configuration).is_ok() {
+    if config_store::write(paths, &content).is_ok() {
         info!("{}: firewall.allow of the invitation is removed, because it is meant for machines", path.display());
     }
 }
@@ -138,7 +139,7 @@ fn store_configuration(paths: &Paths, config: &Config, changes: &[Change], is_pa
     let path = paths.node_yaml();
     let exists = path.exists();
     if exists && has_key(config, changes) {
-        restrict_secret_file(&path, "the cluster's key");
+        restrict_secret_file(config_store::followed(&path).as_deref().unwrap_or(&path), "the cluster's key");
     }
     if exists && changes.is_empty() {
         return;
@@ -149,23 +150,25 @@ fn store_configuration(paths: &Paths, config: &Config, changes: &[Change], is_pa
         return;
     }
 
-    match write_node_yaml(&path, config, changes) {
+    match write_node_yaml(paths, config, changes) {
         Ok(()) if exists => {
             for Change { variable, key } in changes {
                 info!("{}: {key} is now what {variable} says", path.display());
             }
         }
         Ok(()) => info!("made {} from the environment", path.display()),
+        // The file is mounted, or a link.
+        Err(error) if error.kind() == ErrorKind::ResourceBusy => {}
         Err(cause) => {
             warn!("unable to write {}: {cause}; the environment counts for as long as this node runs", path.display())
         }
     }
 }
 
-fn write_node_yaml(path: &Path, config: &Config, changes: &[Change]) -> base::Result<()> {
-    let old = files::read_bytes(path).map_err(base::Error::new)?;
-    let content = Zeroizing::new(environment::written(old.as_deref().map(Vec::as_slice), config, changes)?);
-    files::replace_bytes(path, &content, true, Location::Configuration).map_err(base::Error::new)
+fn write_node_yaml(paths: &Paths, config: &Config, changes: &[Change]) -> io::Result<()> {
+    let old = config_store::read(paths)?;
+    let content = environment::written(old.as_deref().map(Vec::as_slice), config, changes);
+    config_store::write(paths, &Zeroizing::new(content.map_err(|cause| io::Error::other(cause.to_string()))?))
 }
 
 /// Waits until this node has an address to announce. Gives up after [`ADDRESS_TIMEOUT`].

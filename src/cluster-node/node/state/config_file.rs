@@ -7,8 +7,8 @@ use std::sync::{Mutex, PoisonError};
 
 use env_logger::Target;
 
-use super::{advertised_name, k3s_ranges};
-use crate::{Failure, Paths, failure, files};
+use super::{advertised_name, config_store, k3s_ranges};
+use crate::{Failure, Paths, failure};
 use config::environment::Change;
 use config::{Config, Mistake, NodeYaml, Part, Platform};
 use findings::advice::Supervisor;
@@ -16,7 +16,7 @@ use findings::advice::Supervisor;
 /// Reads and parses `/etc/cluster-os/node.yaml`; `None` if it does not exist.
 pub fn read(paths: &Paths) -> Result<Option<NodeYaml>, Failure> {
     let path = paths.node_yaml();
-    let bytes = files::read_bytes(&path)
+    let bytes = config_store::read(paths)
         .map_err(|error| failure::unreadable(&path, &error, "correct it and start the node again"))?;
     Ok(bytes.map(|bytes| NodeYaml::parse(&bytes)))
 }

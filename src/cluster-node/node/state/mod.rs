@@ -5,6 +5,7 @@ pub mod alert_urls;
 pub mod backup;
 pub mod boots;
 pub mod config_file;
+pub mod config_store;
 pub mod config_summary;
 pub mod expelled;
 pub mod host_address;

@@ -14,8 +14,9 @@ use base::logging::reason;
 use config::{NodeYaml, joined, value};
 use node::machine::config_state;
 use node::state::config_file;
+use node::state::config_store;
 use node::state::config_summary::{summary, unreadable};
-use node::{Failure, Host, Paths, files, print_text, restrict_stdout};
+use node::{Failure, Host, Paths, print_text, restrict_stdout};
 use render::columns::table;
 use source::{name_of, open};
 use upkeep::settings::origins;
@@ -59,7 +60,7 @@ fn show(host: &Host) -> Result<(), Failure> {
         rows.extend(settings);
     } else {
         let path = host.paths.node_yaml();
-        let content = files::read_bytes(&path).map_err(|error| unreadable(&path.to_string_lossy(), &error))?;
+        let content = config_store::read(&host.paths).map_err(|error| unreadable(&path.to_string_lossy(), &error))?;
         rows.extend(origins::rows(&content.unwrap_or_default(), None, variable));
     }
     print_text(&table(&rows))
@@ -103,7 +104,7 @@ fn check_own(paths: &Paths) -> Result<(), Failure> {
         return Err(config_file::unusable(paths, &mistakes));
     }
 
-    let content = files::read_bytes(&paths.node_yaml()).map_err(|error| unreadable(&name, &error))?;
+    let content = config_store::read(paths).map_err(|error| unreadable(&name, &error))?;
     k3s::judge_settings(paths, &content.unwrap_or_default())
         .map_err(|cause| Failure::configuration(format!("unable to use {name}: {cause}")))?;
     print_text(&summary(&name, &file))

@@ -16,10 +16,12 @@ use std::time::Instant;
 
 use log::info;
 use serde_json::Value;
+use zeroize::Zeroizing;
 
 use base::logging::reason;
 use base::text;
 use config::{Config, NodeYaml};
+use node::state::config_store;
 use node::{Failure, Host, Paths, clock, files, print_text, restrict_stdout, run, underlay};
 use redactor::Redactor;
 use render::size;
@@ -144,8 +146,8 @@ fn cleaned((path, content): Entry, redactor: &Redactor) -> Entry {
 
 /// node.yaml and the unit tables, as JSON. They are parsed, because comments and broken lines may hide secrets.
 fn configuration(paths: &Paths, effective: Option<&Config>, redactor: &mut Redactor) -> Vec<Entry> {
-    let written = read_node_yaml(&paths.node_yaml(), redactor);
-    let last_good = read_node_yaml(&paths.last_good_node_yaml(), redactor);
+    let written = parse_node_yaml(config_store::read(paths), redactor);
+    let last_good = parse_node_yaml(files::read_bytes(&paths.last_good_node_yaml()), redactor);
     let effective = effective.unwrap_or(&written);
 
     // A value without a name stays out of the archive. It only teaches the redactor its secrets.
@@ -185,8 +187,8 @@ fn unit_tables(paths: &Paths) -> impl Iterator<Item = (String, String)> {
 }
 
 /// Parses a node.yaml, and has `redactor` learn the secrets in its text.
-fn read_node_yaml(path: &Path, redactor: &mut Redactor) -> Config {
-    let bytes = files::read_bytes(path).ok().flatten().unwrap_or_default();
+fn parse_node_yaml(read: io::Result<Option<Zeroizing<Vec<u8>>>>, redactor: &mut Redactor) -> Config {
+    let bytes = read.ok().flatten().unwrap_or_default();
     // A file that is refused has secrets too, and in UTF-16 without a byte order mark they are full of zero bytes.
     let (text, _) = config::encoding::decode_lossy(&bytes);
     redactor.add_assignments(&text.replace('\0', ""));

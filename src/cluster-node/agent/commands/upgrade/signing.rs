@@ -34,7 +34,7 @@ pub(super) fn by_agent(paths: &Paths, upgrade: UpgradeFile) -> Result<UpgradeFil
     let unwritable = |error: io::Error| refused(name, format!("unable to sign a copy in /var: {}", reason(&error)));
     let UnsignedCopy { file: copy, length, sha512 } = copy_and_hash(paths, &upgrade.file).map_err(unwritable)?;
 
-    let node_yaml = files::read_bytes(&paths.node_yaml()).ok().flatten().unwrap_or_default();
+    let node_yaml = node::state::config_store::read(paths).ok().flatten().unwrap_or_default();
     let logins = signers_of(&node_yaml);
     let (key, signature) = ssh_agent::sign_to_blobs(&logins, &signed_data(NAMESPACE, &sha512))
         .map_err(|cause| refused(name, format!("it is not signed, and {cause}; run 'ssh-add' on your computer")))?;
