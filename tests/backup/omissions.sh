@@ -39,7 +39,7 @@ pod() {
         mount --rbind /usr usr; ln -s usr/{bin,lib,lib64} .; mount -t proc proc proc
         for path; do
             if [ -d "${path#ro:}" ]; then point=$(mktemp -d v.XXXX); else point=$(mktemp v.XXXX); fi
-            mount --bind "${path#ro:}" "$point"
+            mount --rbind "${path#ro:}" "$point"
             [[ $path != ro:* ]] || mount -o remount,bind,ro "$point"
         done
         pivot_root . old; umount --lazy /old; touch /up; exec sleep 1d' "$box" "$@" &
@@ -57,7 +57,8 @@ host_paths() {
     local app=$root/var/lib/app pod
     put "$app/db" rows || return
     put "$root/srv/wiki" page || return
-    put "$root/srv/read-only" page || return
+    mount_disk "$root/srv/read-only/disk" || return
+    mount_disk "$root/var/lib/another-disk" || return
     put "$root/var/log/pods" line || return
     put "$root/var/volumes/pvc-2_default_db/part" rows || return
     echo rows >"$root/var/lib/single.db" || return

@@ -40,8 +40,24 @@ impl Task for Watch {
 /// Remembers the paths of the running pods.
 pub(crate) fn note_running(paths: &Paths) {
     let table = mount_table::own();
-    let writable = mount_table::of_pods().into_iter().filter(|mount| !mount.read_only() && mount.point != "/");
-    remember(paths, writable.filter_map(|mount| origin(paths, &table, &mount)));
+    let mut found = Vec::new();
+    for container in mount_table::of_pods() {
+        let volumes = Vec::from_iter(container.iter().filter(|mount| mount.point != "/"));
+        let data_of = |mount: &Mount| if mount.read_only() { None } else { origin(paths, &table, mount) };
+
+        // A pod that inspects the host gets all mounts below its volume, and `readOnly` does not apply to those.
+        let is_inspected =
+            |mount: &Mount| volumes.iter().any(|outer| has_come_with(&table, mount, outer) && data_of(outer).is_none());
+        found.extend(volumes.iter().filter_map(|mount| data_of(mount).filter(|_| !is_inspected(mount))));
+    }
+    remember(paths, found.into_iter());
+}
+
+/// Whether a container has `mount` because it lies below the directory of this host that `outer` shows.
+fn has_come_with(table: &[Mount], mount: &Mount, outer: &Mount) -> bool {
+    let Ok(inner) = Path::new(&mount.point).strip_prefix(&outer.point) else { return false };
+    let on_host = |it: &Mount| mount_table::paths_to(table, &it.device, Path::new(&it.root));
+    mount.point != outer.point && on_host(outer).iter().any(|path| on_host(mount).contains(&path.join(inner)))
 }
 
 /// Like [`note_running`], and asks Kubernetes for the pods that ran too briefly to be seen.

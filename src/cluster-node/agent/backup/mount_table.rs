@@ -26,8 +26,8 @@ pub(super) fn of_containers() -> impl Iterator<Item = Mount> {
     contained.flat_map(|process| of(&process))
 }
 
-/// The mounts of the pods. Other runtimes on this host, such as Docker, give their containers cgroups with other names.
-pub(super) fn of_pods() -> Vec<Mount> {
+/// The mounts of each container of a pod. Other runtimes on this host, such as Docker, give their containers cgroups with other names.
+pub(super) fn of_pods() -> Vec<Vec<Mount>> {
     let cgroups = |process: &Path| fs::read_to_string(process.join("cgroup")).unwrap_or_default();
     let own = cgroups(Path::new(SELF));
 
@@ -40,7 +40,7 @@ pub(super) fn of_pods() -> Vec<Mount> {
             continue;
         }
         if namespaces.insert(fs::read_link(process.join("ns/mnt")).ok()) {
-            all.extend(of(&process));
+            all.push(of(&process));
         }
     }
     all

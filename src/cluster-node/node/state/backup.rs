@@ -9,7 +9,7 @@ use super::{config_file, expelled, local_node, node_restore, time_zone};
 use crate::files::{self, json::JsonFile};
 use crate::machine::shared_config;
 use crate::{Paths, clock, lock};
-use base::bail;
+use base::{bail, mounts};
 use config::backup::Backup;
 use config::disks::{KEPT_DIRECTORIES, KEPT_HOMES, LOCAL_PATH_DIRECTORY};
 use config::url::redacted;
@@ -23,6 +23,9 @@ pub const KEPT: &str = "/var/kept";
 /// The remedy for a repository that has the password of the template.
 pub const CHANGE_OF_PASSWORD: &str = "change that from YOUR PASSWORD with 'restic --repo PLACE/NAME key passwd', where \
                                       PLACE is backup.to, or the directory on a server that only appends";
+
+/// How the names of network file systems begin.
+const SHARE_TYPES: [&str; 6] = ["nfs", "cifs", "smb", "ceph", "fuse.", "autofs"];
 
 /// The results of the runs.
 pub const FILE: JsonFile<State> =
@@ -185,7 +188,12 @@ fn places_with_data(paths: &Paths, config: &Config) -> Vec<String> {
         paths.resolve(&Path::new("/").join(shown.strip_prefix(KEPT).unwrap_or(&shown)))
     }));
 
+    // The files of a share are another computer's, and a look at them blocks while that is down.
+    let table = mounts::read(&std::fs::read_to_string("/proc/self/mountinfo").unwrap_or_default());
+    let shares = table.into_iter().filter(|mount| SHARE_TYPES.iter().any(|start| mount.fstype.starts_with(start)));
+
     let mut covered = volumes;
+    covered.extend(shares.map(|mount| PathBuf::from(mount.point)));
     for place in places {
         if has_data(paths, &place, &covered) {
             names.push(unrooted(paths, &place).to_string_lossy().into_owned());
@@ -204,8 +212,8 @@ fn has_data(paths: &Paths, path: &Path, covered: &[PathBuf]) -> bool {
         return false;
     }
 
-    let is_data = |entry: std::fs::DirEntry| !entry.path().is_symlink() && has_data(paths, &entry.path(), covered);
-    path.is_file() || files::entries(path).any(is_data)
+    let is_no_link = |entry: &std::fs::DirEntry| entry.file_type().is_ok_and(|it| !it.is_symlink());
+    path.is_file() || files::entries(path).filter(is_no_link).any(|entry| has_data(paths, &entry.path(), covered))
 }
 
 fn is_volume(entry: &std::fs::DirEntry) -> bool {

@@ -3,6 +3,7 @@
 mod error;
 mod locks;
 mod process;
+mod ssh_client;
 mod stderr;
 
 use std::ffi::OsStr;

@@ -15,6 +15,7 @@ use std::{fs, thread};
 use log::warn;
 
 use super::error::Error;
+use super::ssh_client::SshClient;
 use super::stderr::{Complaint, Errors};
 use crate::backup::lock::Lock;
 use base::logging::reason;
@@ -93,9 +94,9 @@ impl Restic<'_> {
     /// Replaces this process by restic, with the owner's `arguments`. Returns only if that fails.
     pub(crate) fn exec(&self, arguments: &[OsString]) -> Error {
         let mut command = Command::new("restic");
-        // restic prefers these to the variables that `connect` sets.
-        for variable in ["RESTIC_REPOSITORY_FILE", "RESTIC_PASSWORD_FILE", "RESTIC_PASSWORD_COMMAND"] {
-            command.env_remove(variable);
+        // The caller's variables may name another repository or password, which restic would prefer.
+        for (name, _) in std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"RESTIC_")) {
+            command.env_remove(name);
         }
 
         self.connect(&mut command);
@@ -110,11 +111,8 @@ impl Restic<'_> {
         command.env("RESTIC_REPOSITORY", backup.to.repository(&self.settings.node));
         command.env("RESTIC_PASSWORD", self.password);
 
-        if let Destination::Sftp { login, port, .. } = &backup.to {
-            // -y accepts a new host key, and refuses a changed one. -K ends a stalled connection.
-            let key = self.home().join("ssh-key");
-            let key = key.display();
-            command.arg(format!("--option=sftp.command=dbclient -y -K 30 -i '{key}' -p {port} {login} -s sftp"));
+        if let Some(client) = SshClient::of(&backup.to, self.home()) {
+            command.arg(format!("--option=sftp.command={}", client.command_line()));
         }
     }
 
@@ -163,12 +161,16 @@ impl Restic<'_> {
             drop(fs::remove_dir_all(self.cache()));
         }
         let errors = outcome?;
-        let result = match errors.result(status.code()) {
-            Err(Error::Failed(_)) if errors.has_other_host_key => {
-                Err(Error::OtherHostKey(self.home().join(".ssh/known_hosts")))
+        let mut result = errors.result(status.code());
+        if let Some(client) = SshClient::of(&self.settings.backup.to, self.home()) {
+            match result {
+                Ok(()) if errors.has_new_host_key => client.store_host_key(),
+                Err(Error::Failed(_)) if errors.has_no_session && client.meets_other_host_key() => {
+                    result = Err(Error::OtherHostKey(client.known_hosts()));
+                }
+                _ => {}
             }
-            result => result,
-        };
+        }
         Ok(Ending { result, errors })
     }
 

@@ -32,7 +32,8 @@ const RETRY: &[&str] = &["retrying after"];
 const ATTRIBUTE: &[&str] = &["xattr.", "lchown ", "chmod ", "failed to restore timestamp"];
 /// restic passes on the stderr of the SSH client with this prefix.
 const SSH_CLIENT: &str = "subprocess ";
-const OTHER_HOST_KEY: &[&str] = &["host key mismatch"];
+const NEW_HOST_KEY: &[&str] = &["key accepted unconditionally"];
+const NO_SESSION: &[&str] = &["unable to start the sftp session"];
 /// How the line about a snapshot that cannot be read begins.
 const IGNORED_SNAPSHOT: &str = "Ignoring ";
 
@@ -138,8 +139,10 @@ pub(super) struct Errors {
     /// Whether a file was deleted before a backup came to it.
     pub has_missed_files: bool,
     pub ignored_snapshots: usize,
-    /// Whether the SSH client has refused the server's key.
-    pub has_other_host_key: bool,
+    /// Whether the SSH client has not known the server's key.
+    pub has_new_host_key: bool,
+    /// Whether the SSH client has ended before its session began.
+    pub has_no_session: bool,
     /// Why restic has given up its connection.
     pub disconnection: Option<String>,
     /// The files that a restore has not brought whole.
@@ -158,6 +161,7 @@ impl Errors {
     /// Records a line of stderr. `shown` is its text without the secrets.
     pub(super) fn add(&mut self, complaint: &Complaint, shown: String) {
         self.lines += 1;
+        self.has_no_session |= complaint.has(NO_SESSION);
         if complaint.text.starts_with(IGNORED_SNAPSHOT) {
             self.ignored_snapshots += 1;
         }
@@ -190,7 +194,7 @@ impl Errors {
 
     /// Records a line of the SSH client, which may explain a failure, but is none by itself.
     pub(super) fn add_of_ssh_client(&mut self, complaint: &Complaint, shown: String) {
-        self.has_other_host_key |= complaint.has(OTHER_HOST_KEY);
+        self.has_new_host_key |= complaint.has(NEW_HOST_KEY);
         self.keep(shown);
     }
 
