@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use super::service::Service;
 use super::source::Database;
 
 /// The progress of the boot. Services are given by their index in the database, and times from the start of the boot.
@@ -31,6 +32,19 @@ impl<'a> Boot<'a> {
             up: BTreeSet::new(),
             failed: BTreeSet::new(),
         }
+    }
+
+    /// Counts each service as up that `is_idle`, and that waits for no other kind. Returns them, in order.
+    pub fn skip(&mut self, is_idle: &dyn Fn(&Service) -> bool) -> Vec<usize> {
+        let mut skipped = Vec::new();
+        while let Some(at) = self.due.iter().position(|index| is_idle(&self.database.services[*index].service)) {
+            let index = self.due.remove(at);
+            self.waiting.remove(&index);
+            self.starting.insert(index, None);
+            self.settle(index, true);
+            skipped.push(index);
+        }
+        skipped
     }
 
     /// The services that the caller has to start now.

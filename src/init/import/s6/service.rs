@@ -105,7 +105,7 @@ impl Service {
     }
 
     /// Whether this is the oneshot that starts `services.d`.
-    pub(super) fn starts_legacy_services(&self) -> bool {
+    pub fn starts_legacy_services(&self) -> bool {
         matches!(self.kind, Kind::Oneshot { up: Script::Stage(Stage::ServicesUp), .. })
     }
 

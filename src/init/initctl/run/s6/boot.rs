@@ -1,11 +1,10 @@
 //! The unit `s6-boot`, which does the work of s6-overlay's `rc.init`: it runs the hook, and starts the services.
 
-use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::Write;
 use std::os::fd::AsRawFd;
 use std::time::{Duration, Instant};
-use std::{env, thread};
+use std::env;
 
 use log::{error, info, warn};
 
@@ -15,11 +14,11 @@ use super::disk::{self, Disk, failure, refusal};
 use super::protocol::{self, Message, Outcome};
 use super::requests::Requests;
 use super::served::CONTROL;
-use super::{live_directory, scripts};
+use super::{live_directory, oneshot, scripts};
 use crate::exit_code::{Error, FAILURE, OK};
 use import::host::join;
 use import::s6::paths::SCAN;
-use import::s6::{Boot, Database, SUPERVISOR, Service, Settings, translate};
+use import::s6::{Boot, Database, Kind, SUPERVISOR, Script, Service, Settings, Stage, translate};
 use sys::Wait;
 use units::unit::Operation;
 
@@ -61,18 +60,17 @@ fn boot() -> Result<u8, Error> {
 
     let database = &tree.database;
     let mut boot = Boot::new(database);
-    thread::scope(|scope| {
-        let compile = || live_directory::compile(database, &search_path);
-        let compiler = thread::Builder::new().spawn_scoped(scope, compile).ok();
-        start_services(database, &mut boot, &outcomes, settings.boot_timeout);
+    let etc = settings.etc(&tree.record.root);
+    let skipped = skip_idle_stages(database, &mut boot, &etc)?;
+    start_services(database, &mut boot, &outcomes, settings.boot_timeout);
 
-        let order = compiler.and_then(|compiler| compiler.join().ok()).unwrap_or_else(compile);
-        let up: BTreeSet<&str> = boot.up().map(|index| database.services[index].service.name.as_str()).collect();
-        let written = order.and_then(|order| order.map_or(Ok(()), |order| live_directory::write_state(&order, &up)));
-        if let Err(error) = written {
-            warn!("{error}; the command s6-rc will not work");
-        }
-    });
+    // No service needs the rest, so it comes last.
+    for index in skipped {
+        control(&database.services[index].service, b'u');
+    }
+    if let Err(error) = live_directory::complete(database, boot.up(), &search_path) {
+        warn!("{error}; the command s6-rc will not work");
+    }
     conclude(database, &boot, &settings)
 }
 
@@ -104,6 +102,20 @@ fn create_services(database: &Database) -> Result<(), Error> {
         }
     }
     Ok(())
+}
+
+/// Counts the first stages as up if they have no scripts, which saves the services their wait. Returns their indexes.
+fn skip_idle_stages(database: &Database, boot: &mut Boot<'_>, etc: &str) -> Result<Vec<usize>, Error> {
+    let is_empty = |name: &&str| disk::entries(&join(etc, name)).is_ok_and(|scripts| scripts.is_empty());
+    let skipped = boot.skip(&|service| match service.kind {
+        Kind::Oneshot { up: Script::Stage(Stage::FixAttrs), down: Script::Empty } => is_empty(&"fix-attrs.d"),
+        Kind::Oneshot { up: Script::Stage(Stage::ContInit), down: Script::Stage(Stage::ContFinish) } => {
+            ["cont-init.d", "cont-finish.d"].iter().all(is_empty)
+        }
+        _ => false,
+    });
+    skipped.iter().try_for_each(|index| oneshot::skip_next_up(&database.services[*index].service))?;
+    Ok(skipped)
 }
 
 /// Returns when nothing more can start, or after `timeout`.

@@ -31,11 +31,10 @@ pub(super) fn create() -> Result<File, Error> {
     Ok(lock)
 }
 
-/// Compiles `database`, and returns the names of the services in the order of the result. `None` if the image has no
-/// `s6-rc`.
-pub(super) fn compile(database: &Database, search_path: &str) -> Result<Option<Vec<String>>, Error> {
+/// Compiles `database`, and records which of its services are `up`. Does nothing if the image has no `s6-rc`.
+pub(super) fn complete(database: &Database, up: impl Iterator<Item = usize>, search_path: &str) -> Result<(), Error> {
     if !candidates("s6-rc", Some(search_path), "/").iter().any(|path| disk::Disk.is_executable(path)) {
-        return Ok(None);
+        return Ok(());
     }
 
     let sources = private("compile");
@@ -47,7 +46,11 @@ pub(super) fn compile(database: &Database, search_path: &str) -> Result<Option<V
     disk::write(&join(&sources, "lock"), "")?;
     disk::write(&join(&sources, "state"), vec![0; database.services.len() + MAX_ADDED_SERVICES])?;
     let names = output(Command::new("s6-rc").args(["-l", &sources, "-d", "list"]))?;
-    Ok(Some(names.lines().map(str::to_owned).collect()))
+    disk::remove(&sources)?;
+
+    let up: BTreeSet<&str> = up.map(|index| database.services[index].service.name.as_str()).collect();
+    let state: Vec<u8> = names.lines().map(|name| u8::from(up.contains(name))).collect();
+    disk::write(&join(LIVE, "state"), state)
 }
 
 fn write_sources(database: &Database, sources: &str) -> Result<(), Error> {
@@ -79,10 +82,4 @@ fn output(command: &mut Command) -> Result<String, Error> {
         return Err(Error::new(FAILURE, format!("{program} has failed")));
     }
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
-}
-
-/// Records which of the services in `order` are `up`.
-pub(super) fn write_state(order: &[String], up: &BTreeSet<&str>) -> Result<(), Error> {
-    let state: Vec<u8> = order.iter().map(|name| u8::from(up.contains(name.as_str()))).collect();
-    disk::write(&join(LIVE, "state"), state)
 }

@@ -1,12 +1,12 @@
 //! The commands of a oneshot's unit.
 
-use std::fs::File;
+use std::fs::{self, File};
 use std::io::Write;
 use std::process;
 use std::time::Duration;
 
 use super::copy::{DOWN, UP};
-use super::disk::failure;
+use super::disk::{self, failure};
 use super::protocol::report;
 use super::{scripts, stages};
 use crate::exit_code::{Error, OK};
@@ -16,17 +16,29 @@ use import::s6::paths::ONESHOT_RUNNER;
 use import::s6::supervision::Report;
 use import::s6::{Kind, Script, Service};
 
-/// Locks the file that is not empty while the oneshot is up.
+const MARK: &str = "is-up";
+const SKIP: &str = "skip-up";
+
+/// Opens the file that is not empty while the oneshot is up.
+fn open_mark(service: &Service) -> Result<File, Error> {
+    let path = join(&service.directory, MARK);
+    File::options().append(true).create(true).open(&path).map_err(failure("open", &path))
+}
+
+/// Like [`open_mark`], but waits until `up` or `down` has ended.
 fn lock(service: &Service) -> Result<File, Error> {
-    let path = join(&service.directory, "is-up");
-    let file = File::options().append(true).create(true).open(&path).map_err(failure("open", &path))?;
     // Without locks, a stop does not wait for `up`.
-    drop(file.lock());
-    Ok(file)
+    open_mark(service).inspect(|mark| drop(mark.lock()))
+}
+
+/// Makes the next start of the oneshot's unit succeed without running `up`.
+pub(super) fn skip_next_up(service: &Service) -> Result<(), Error> {
+    disk::write(&join(&service.directory, SKIP), "")
 }
 
 pub(super) fn up(service: &Service) -> Result<u8, Error> {
     let Kind::Oneshot { up, .. } = service.kind else { return Ok(OK) };
+    let up = if fs::remove_file(join(&service.directory, SKIP)).is_ok() { Script::Empty } else { up };
     let started = |pid| _ = report(service, Report::Started { pid }, &[]);
 
     let result = lock(service).and_then(|mut mark| {
@@ -49,8 +61,10 @@ pub(super) fn up(service: &Service) -> Result<u8, Error> {
 /// As in s6-rc, a stop waits for `up` to end, and runs `down` only if `up` has succeeded.
 pub(super) fn down(service: &Service) -> Result<u8, Error> {
     let Kind::Oneshot { down, .. } = service.kind else { return Ok(OK) };
-    let mark = lock(service)?;
-    if mark.metadata().is_ok_and(|mark| mark.len() == 0) {
+    // The `up` of `services.d` may be waiting for services that a shutdown does not start again.
+    let is_unconditional = service.starts_legacy_services();
+    let mark = if is_unconditional { open_mark(service) } else { lock(service) }?;
+    if !is_unconditional && mark.metadata().is_ok_and(|mark| mark.len() == 0) {
         return Ok(OK);
     }
 

@@ -141,7 +141,7 @@ fn prepare(root: &Path, budget: Option<String>, command: &[OsString]) -> Result<
         init.args(["--", &initctl, COMMAND, "command"]).args(command);
     }
     spare_logs::provide(&mut init, Path::new(PRIVATE));
-    init.env("PATH", path).env(syslog::DISABLING_VARIABLE, "1").env_remove(PREINIT_MARK);
+    init.env("PATH", path).env("PWD", &context.directory).env(syslog::DISABLING_VARIABLE, "1").env_remove(PREINIT_MARK);
     Ok(init)
 }
 
