@@ -22,12 +22,8 @@ use units::unit::table::SHIPPED_TABLE;
 const DEFAULT_LOG_LINES: u64 = 100;
 
 /// Runs the command in `arguments`, which do not include the program's name. Returns the exit code.
+#[inline(never)]
 pub(super) fn run(arguments: Vec<OsString>, build: &str) -> Result<u8, Error> {
-    if let [command, step, rest @ ..] = arguments.as_slice()
-        && command == import::s6::COMMAND
-    {
-        return s6::run_step(&step.to_string_lossy(), rest);
-    }
     if arguments.first().and_then(|name| name.to_str()).is_some_and(Internal::has_subcommand) {
         return match cli::parse(arguments)? {
             Invocation::Run(Internal::Detached { name, program, arguments }) => {

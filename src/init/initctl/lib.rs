@@ -60,5 +60,12 @@ pub fn run(arguments: impl Iterator<Item = OsString>, build: &str) -> u8 {
 /// Runs `initctl` under its own name.
 fn run_initctl(arguments: impl Iterator<Item = OsString>, build: &str) -> u8 {
     sys::logger::init("initctl", Target::Stderr, LevelFilter::Info);
-    report(dispatch::run(arguments.collect(), build))
+    let arguments: Vec<OsString> = arguments.collect();
+    report(match arguments.as_slice() {
+        // Each start of a service passes here, so it bypasses clap and the large stack frame of `dispatch`.
+        [command, step, rest @ ..] if command == import::s6::COMMAND => {
+            run::s6::run_step(&step.to_string_lossy(), rest)
+        }
+        _ => dispatch::run(arguments, build),
+    })
 }

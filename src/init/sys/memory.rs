@@ -3,8 +3,8 @@
 use std::ffi::CStr;
 use std::os::fd::{AsRawFd, OwnedFd};
 
-use crate::Errno;
 use crate::errno::{check, owned_fd};
+use crate::{Errno, raw_syscall};
 
 /// Creates an empty file in memory, which exists as long as a process has it open. It is close-on-exec. `/proc` shows
 /// it as `name`.
@@ -38,19 +38,42 @@ unsafe extern "C" {
     static etext: u8;
 }
 
+const PAGE_BYTES: usize = 4096;
+
+/// The start and the end of the whole pages that have our program's instructions.
+fn code_pages() -> (usize, usize) {
+    let end = (&raw const etext).addr();
+    ((&raw const __executable_start).addr().next_multiple_of(PAGE_BYTES), end - end % PAGE_BYTES)
+}
+
+/// Like [`trim`], and then waits for `slots` without a time limit. A page fault maps 16 pages, so the way from `trim` to
+/// a wait would map up to 250 KiB again. This function runs only in its own pages, and keeps those.
+#[inline(never)]
+pub(crate) fn trim_and_poll(slots: &mut [libc::pollfd]) {
+    trim();
+    let (start, end) = code_pages();
+    let own = (trim_and_poll as *const ()).addr() / PAGE_BYTES * PAGE_BYTES;
+    let after_own = own + 2 * PAGE_BYTES;
+    let advice = libc::MADV_DONTNEED as usize;
+
+    // SAFETY: both ranges are within the pages that `trim` drops. `slots` is a valid array of pollfds, and ppoll gets
+    // neither a time limit nor a mask.
+    unsafe {
+        raw_syscall::call(libc::SYS_madvise, [start, own.saturating_sub(start), advice]);
+        raw_syscall::call(libc::SYS_madvise, [after_own, end.saturating_sub(after_own), advice]);
+        raw_syscall::call(libc::SYS_ppoll, [slots.as_mut_ptr().expose_provenance(), slots.len()]);
+    }
+}
+
 /// Returns the memory that was needed only at startup: free heap, the stack used for reading the table, and unused
 /// pages of our program. If such a page is needed again, it is mapped from the page cache, which delays the next event
 /// by a tenth of a millisecond.
 pub fn trim() {
-    const PAGE_BYTES: usize = 4096;
     /// The part of the stack that calls from this function may write to: two pages below its frame.
     const STACK_MARGIN_BYTES: usize = 2 * PAGE_BYTES;
     /// The stack was never deeper than this. Nothing else is mapped for a megabyte below its end.
     const MAX_STACK_BYTES: usize = 256 * 1024;
-    let code_start = (&raw const __executable_start).addr();
-    let code_end = (&raw const etext).addr();
-    let code_start = code_start.next_multiple_of(PAGE_BYTES);
-    let code_end = code_end - code_end % PAGE_BYTES;
+    let (code_start, code_end) = code_pages();
     // The address of a local variable tells where the stack is now. The result is rounded down to a page.
     let unused_stack_end = ((&raw const code_start).addr() - STACK_MARGIN_BYTES) / PAGE_BYTES * PAGE_BYTES;
 

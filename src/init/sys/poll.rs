@@ -72,6 +72,12 @@ impl Wait {
         }
     }
 
+    /// Returns unused memory to the kernel, and sleeps without a limit. To be called after a sleep that has found
+    /// nothing: a failure also finds nothing, and is left to the next sleep.
+    pub fn sleep_trimmed(&mut self) {
+        crate::memory::trim_and_poll(&mut self.slots);
+    }
+
     /// Whether `fd` was found readable, closed or broken by the last sleep.
     pub fn ready(&self, fd: RawFd) -> bool {
         self.slots.iter().any(|slot| slot.fd == fd && slot.revents != 0)

@@ -1,6 +1,6 @@
 //! Starts each service once its dependencies are up, as `s6-rc -u change` does.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use super::service::Service;
@@ -12,7 +12,7 @@ pub struct Boot<'a> {
     dependents: Vec<Vec<usize>>,
     /// The services that have not begun to start, each with the number of its dependencies that are not up.
     waiting: BTreeMap<usize, usize>,
-    due: Vec<usize>,
+    due: VecDeque<usize>,
     /// The services that are starting, each with the end of its `timeout-up`.
     starting: BTreeMap<usize, Option<Duration>>,
     up: BTreeSet<usize>,
@@ -38,22 +38,21 @@ impl<'a> Boot<'a> {
     pub fn skip(&mut self, is_idle: &dyn Fn(&Service) -> bool) -> Vec<usize> {
         let mut skipped = Vec::new();
         while let Some(at) = self.due.iter().position(|index| is_idle(&self.database.services[*index].service)) {
-            let index = self.due.remove(at);
-            self.waiting.remove(&index);
-            self.starting.insert(index, None);
-            self.settle(index, true);
-            skipped.push(index);
+            self.due.swap(0, at);
+            if let Some(index) = self.next_due(Duration::ZERO) {
+                self.settle(index, true);
+                skipped.push(index);
+            }
         }
         skipped
     }
 
-    /// The services that the caller has to start now.
-    pub fn take_due(&mut self, now: Duration) -> Vec<usize> {
-        for index in &self.due {
-            self.waiting.remove(index);
-            self.starting.insert(*index, self.database.services[*index].start_timeout.map(|limit| now + limit));
-        }
-        std::mem::take(&mut self.due)
+    /// The next service that the caller has to start.
+    pub fn next_due(&mut self, now: Duration) -> Option<usize> {
+        let index = self.due.pop_front()?;
+        self.waiting.remove(&index);
+        self.starting.insert(index, self.database.services[index].start_timeout.map(|limit| now + limit));
+        Some(index)
     }
 
     /// Records the outcome of a start. Returns false if the service was not starting: only the first outcome counts.
@@ -71,7 +70,7 @@ impl<'a> Boot<'a> {
             let Some(missing) = self.waiting.get_mut(dependent) else { continue };
             *missing -= 1;
             if *missing == 0 {
-                self.due.push(*dependent);
+                self.due.push_back(*dependent);
             }
         }
         true

@@ -57,7 +57,8 @@ impl Record {
         assign_units(&mut compiled, BTreeSet::new());
 
         let dependencies = database.services.iter().map(|one| one.dependencies.clone());
-        let mut record = Record { compiled: compiled.into_iter().zip(dependencies).collect(), ..self.clone() };
+        let compiled = compiled.into_iter().zip(dependencies).collect();
+        let mut record = Record { compiled, scanned: Vec::new(), ..self.clone() };
         record.expected = record.with_units(expected)?;
         Ok(record)
     }

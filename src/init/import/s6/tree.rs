@@ -27,15 +27,15 @@ pub fn is_tree(files: &dyn Files, path: &str) -> bool {
     file_name(path) == "s6-overlay" || names.iter().any(|name| name == "s6-rc.d" || name == "user-bundles.d")
 }
 
-/// Reads the tree of `empty`, a record without services. Programs are looked up in `search_path`.
+/// Reads the tree that `record` names, and replaces its services. Programs are looked up in `search_path`.
 ///
 /// # Errors
 /// The first thing that cannot run, with its file, the cause and the remedy.
-pub fn translate(files: &dyn Files, empty: &Record, settings: &Settings, search_path: &str) -> base::Result<Tree> {
+pub fn translate(files: &dyn Files, record: &Record, settings: &Settings, search_path: &str) -> base::Result<Tree> {
     settings.check()?;
     let mut notes = Notes::default();
-    let database = Database::read(files, &empty.root, settings, &mut notes)?;
-    let etc = settings.etc(&empty.root);
+    let database = Database::read(files, &record.root, settings, &mut notes)?;
+    let etc = settings.etc(&record.root);
     let legacy = legacy_services(files, &etc)?;
 
     let has_execline = candidates("execlineb", Some(search_path), "/").iter().any(|path| files.is_executable(path));
@@ -74,7 +74,7 @@ pub fn translate(files: &dyn Files, empty: &Record, settings: &Settings, search_
         note_saving_mistake(files, &join(&source, "finish"), &mut notes);
     }
 
-    let record = empty.with_services(&database, legacy)?;
+    let record = record.with_services(&database, legacy)?;
     Ok(Tree { database, record, notes })
 }
 

@@ -31,7 +31,7 @@ use crate::table::table_files::TableFiles;
 use crate::table::table_reader::Reader;
 use base::{Signal, Time};
 use reexec_state::Reexec;
-use sys::{Signals, Wait, descriptor, memory};
+use sys::{Signals, Wait, descriptor};
 use units::control::signal::Interrupts;
 use units::unit::{self, Action, Event, Level, Machine, Pid, SignalScope, Target, UnitId, Verdict};
 
@@ -166,9 +166,9 @@ impl Node {
 
         if should_trim && !woke {
             self.state.trimmed = true;
-            memory::trim();
             // The second wait follows at once, because another turn of the loop would map all of that memory again.
-            woke = self.wait(None);
+            self.state.wait.sleep_trimmed();
+            woke = true;
         }
 
         // Timed out: children that still share our descriptors no longer count against [`max_spawns_per_turn`].

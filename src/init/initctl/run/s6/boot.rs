@@ -1,10 +1,10 @@
 //! The unit `s6-boot`, which does the work of s6-overlay's `rc.init`: it runs the hook, and starts the services.
 
+use std::env;
 use std::fs::File;
 use std::io::Write;
 use std::os::fd::AsRawFd;
 use std::time::{Duration, Instant};
-use std::env;
 
 use log::{error, info, warn};
 
@@ -13,12 +13,12 @@ use super::copy::Copier;
 use super::disk::{self, Disk, failure, refusal};
 use super::protocol::{self, Message, Outcome};
 use super::requests::Requests;
-use super::served::CONTROL;
+use super::served::{self, CONTROL};
 use super::{live_directory, oneshot, scripts};
 use crate::exit_code::{Error, FAILURE, OK};
 use import::host::join;
 use import::s6::paths::SCAN;
-use import::s6::{Boot, Database, Kind, SUPERVISOR, Script, Service, Settings, Stage, translate};
+use import::s6::{Boot, Database, Kind, Record, SUPERVISOR, Script, Service, Settings, Stage, translate};
 use sys::Wait;
 use units::unit::Operation;
 
@@ -28,8 +28,7 @@ const TIMED_OUT: u8 = 2;
 pub(super) fn run() -> Result<u8, Error> {
     let record = disk::read_record()?;
     if !record.compiled.is_empty() {
-        let text = "unable to repeat the boot: start a service by its own unit, or restart the container";
-        return Err(Error::new(FAILURE, text.to_owned()));
+        return repeat(&record);
     }
 
     boot().or_else(|error| {
@@ -68,10 +67,27 @@ fn boot() -> Result<u8, Error> {
     for index in skipped {
         control(&database.services[index].service, b'u');
     }
-    if let Err(error) = live_directory::complete(database, boot.up(), &search_path) {
-        warn!("{error}; the command s6-rc will not work");
-    }
+    live_directory::complete(database, boot.up(), &search_path);
     conclude(database, &boot, &settings)
+}
+
+/// `initctl start s6-boot` after a failed boot: starts the services that are not up.
+fn repeat(record: &Record) -> Result<u8, Error> {
+    let settings = container::settings();
+    let search_path = env::var("PATH").unwrap_or_default();
+    let tree = translate(&Disk, record, &settings, &search_path).map_err(refusal)?;
+    if tree.record.compiled != record.compiled {
+        let text =
+            format!("unable to repeat the boot: the services in {} have changed; restart the container", record.root);
+        return Err(Error::new(FAILURE, text));
+    }
+
+    let _lock = live_directory::create()?;
+    let outcomes = disk::hold_fifo(&protocol::outcomes_path())?;
+    let mut boot = Boot::new(&tree.database);
+    start_services(&tree.database, &mut boot, &outcomes, settings.boot_timeout);
+    live_directory::complete(&tree.database, boot.up(), &search_path);
+    conclude(&tree.database, &boot, &settings)
 }
 
 fn run_hook(hook: &str, settings: &Settings) -> Result<(), Error> {
@@ -124,8 +140,11 @@ fn start_services(database: &Database, boot: &mut Boot<'_>, outcomes: &File, tim
     let began = Instant::now();
 
     loop {
-        for index in boot.take_due(began.elapsed()) {
-            if !control(service(index), b'u') {
+        while let Some(index) = boot.next_due(began.elapsed()) {
+            // A script or an earlier boot may have started it.
+            if served::read_state(service(index)).is_ready() {
+                boot.settle(index, true);
+            } else if !control(service(index), b'u') {
                 boot.settle(index, false);
             }
         }

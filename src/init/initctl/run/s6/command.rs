@@ -5,6 +5,7 @@
 
 use std::env;
 use std::ffi::OsString;
+use std::os::fd::AsRawFd;
 use std::os::unix::process::CommandExt;
 use std::time::Duration;
 
@@ -40,7 +41,7 @@ pub(super) fn run(argv: &[OsString]) -> Result<u8, Error> {
 
     let mut is_shutdown = false;
     let mut wait = Wait::default();
-    wait.add(std::os::fd::AsRawFd::as_raw_fd(&signals));
+    wait.add(signals.as_raw_fd());
     let status = loop {
         let exit = child.try_wait().map_err(failure("wait for", "the command"))?;
         while let Ok(Some(received)) = signals.read_signal() {
@@ -54,8 +55,7 @@ pub(super) fn run(argv: &[OsString]) -> Result<u8, Error> {
             break scripts::shell_status(status);
         }
         if child.try_wait().is_ok_and(|exit| exit.is_none()) && wait.sleep(Some(IDLE_TIME)) == Ok(false) {
-            sys::memory::trim();
-            let _ = wait.sleep(None);
+            wait.sleep_trimmed();
         }
     };
     terminal::take_foreground_from(libc::STDIN_FILENO, pid);

@@ -8,6 +8,8 @@ use std::fs::File;
 
 use std::process::{Command, Stdio};
 
+use log::warn;
+
 use super::disk::{self, failure, private};
 use crate::exit_code::{Error, FAILURE};
 use import::host::{candidates, join};
@@ -32,11 +34,16 @@ pub(super) fn create() -> Result<File, Error> {
 }
 
 /// Compiles `database`, and records which of its services are `up`. Does nothing if the image has no `s6-rc`.
-pub(super) fn complete(database: &Database, up: impl Iterator<Item = usize>, search_path: &str) -> Result<(), Error> {
-    if !candidates("s6-rc", Some(search_path), "/").iter().any(|path| disk::Disk.is_executable(path)) {
-        return Ok(());
+pub(super) fn complete(database: &Database, up: impl Iterator<Item = usize>, search_path: &str) {
+    if candidates("s6-rc", Some(search_path), "/").iter().any(|path| disk::Disk.is_executable(path))
+        && let Err(error) = compile(database, up)
+    {
+        warn!("{error}; the command s6-rc will not work");
     }
+}
 
+fn compile(database: &Database, up: impl Iterator<Item = usize>) -> Result<(), Error> {
+    disk::remove(DATABASE)?;
     let sources = private("compile");
     write_sources(database, &sources)?;
     output(Command::new("s6-rc-compile").args(["-v0", "--", DATABASE, &join(&sources, "s6-rc.d")]))?;

@@ -121,6 +121,9 @@ impl Served {
         if let Err(error) = requests.update() {
             warn!("{error}");
         }
+        if letter == b'x' {
+            warn!("s6-svc -x has no effect on {}; use s6-svunlink to remove a service", self.service.name);
+        }
         let effects = self.state.command(letter, requests.is_shutdown);
         self.perform(effects, requests);
     }

@@ -4,11 +4,12 @@
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::Write;
-use std::os::fd::AsRawFd;
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::time::{Duration, Instant};
 
 use log::{error, warn};
+use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags, EpollTimeout};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::signal::{SigSet, Signal};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
@@ -23,7 +24,7 @@ use import::host::join;
 use import::s6::paths::SCAN_CONTROL;
 use import::s6::scan::scan;
 use import::s6::supervision::{Effect, Report};
-use import::s6::{Files, Record};
+use import::s6::{Files, Record, Service};
 use sys::Wait;
 use sys::socket::passed_fds;
 
@@ -41,6 +42,8 @@ struct Supervisor {
     compiled: usize,
     requests: Requests,
     scan_control: File,
+    /// The control FIFOs of all services.
+    controls: Epoll,
 }
 
 pub(super) fn run() -> Result<u8, Error> {
@@ -53,7 +56,10 @@ pub(super) fn run() -> Result<u8, Error> {
     container::settings();
 
     let scan_control = disk::hold_fifo(SCAN_CONTROL)?;
-    let mut supervisor = Supervisor { services: Vec::new(), compiled: 0, requests: Requests::default(), scan_control };
+    let controls =
+        Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC).map_err(|errno| failure("wait for", "commands")(errno.into()))?;
+    let mut supervisor =
+        Supervisor { services: Vec::new(), compiled: 0, requests: Requests::default(), scan_control, controls };
     let socket = protocol::socket_path();
     if fs::exists(&socket).unwrap_or(false) {
         supervisor.serve_record(&disk::read_record()?, true)?;
@@ -89,29 +95,35 @@ fn listen(path: &str) -> Result<UnixListener, Error> {
     Ok(listener)
 }
 
+fn control_key(served: &Served) -> u64 {
+    served.control.as_raw_fd().unsigned_abs().into()
+}
+
 impl Supervisor {
     /// Returns at TERM.
     fn serve(&mut self, listener: &UnixListener, signals: &SignalFd) {
         let mut wait = Wait::default();
         loop {
             wait.clear();
-            let [stop, clients, scan] = [signals.as_raw_fd(), listener.as_raw_fd(), self.scan_control.as_raw_fd()]
-                .map(|fd| wait.watch(fd, true, false));
-            let mut watch = |served: &Served| {
-                let notification = served.notification.as_ref().map(|pipe| wait.watch(pipe.as_raw_fd(), true, false));
-                (wait.watch(served.control.as_raw_fd(), true, false), notification)
-            };
-            let watched: Vec<_> = self.services.iter().map(&mut watch).collect();
+            let own =
+                [signals.as_raw_fd(), listener.as_raw_fd(), self.scan_control.as_raw_fd(), self.controls.0.as_raw_fd()];
+            let [stop, clients, scan, controls] = own.map(|fd| wait.watch(fd, true, false));
+            let mut notifications = Vec::new();
+            for (index, served) in self.services.iter().enumerate() {
+                notifications.extend(
+                    served.notification.as_ref().map(|pipe| (index, wait.watch(pipe.as_raw_fd(), true, false))),
+                );
+            }
             self.sleep(&mut wait);
 
             let is_readable = |number| wait.found(number).0;
-            for (index, (control, notification)) in watched.into_iter().enumerate() {
-                if notification.is_some_and(is_readable) {
+            for (index, number) in notifications {
+                if is_readable(number) {
                     self.read_notification(index);
                 }
-                if is_readable(control) {
-                    self.services[index].read_commands(&mut self.requests);
-                }
+            }
+            if is_readable(controls) {
+                self.read_commands();
             }
             if is_readable(scan) {
                 self.read_scan_commands();
@@ -133,15 +145,32 @@ impl Supervisor {
 
     fn sleep(&mut self, wait: &mut Wait) {
         let deadline = self.services.iter().filter_map(Served::deadline).min();
-        let left = || deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
-        if left().is_none_or(|left| left > IDLE_TIME) {
-            if wait.sleep(Some(IDLE_TIME)) != Ok(false) {
-                return;
-            }
+        if let Some(deadline) = deadline {
+            let _ = wait.sleep(Some(deadline.saturating_duration_since(Instant::now())));
+        } else if wait.sleep(Some(IDLE_TIME)) == Ok(false) {
             self.requests.forget();
-            sys::memory::trim();
+            wait.sleep_trimmed();
         }
-        let _ = wait.sleep(left());
+    }
+
+    /// Performs the commands of `s6-svc`.
+    fn read_commands(&mut self) {
+        let mut events = vec![EpollEvent::empty(); self.services.len()];
+        let count = self.controls.wait(&mut events, EpollTimeout::ZERO).unwrap_or(0);
+        for event in &events[..count] {
+            if let Some(served) = self.services.iter_mut().find(|served| control_key(served) == event.data()) {
+                served.read_commands(&mut self.requests);
+            }
+        }
+    }
+
+    /// Serves `service`. `resumes`: see [`Served::open`].
+    fn add(&mut self, service: Service, resumes: bool) -> Result<(), Error> {
+        let served = Served::open(service, resumes, &mut self.requests)?;
+        let watched = self.controls.add(&served.control, EpollEvent::new(EpollFlags::EPOLLIN, control_key(&served)));
+        watched.map_err(|errno| failure("watch", &served.service.directory)(errno.into()))?;
+        self.services.push(served);
+        Ok(())
     }
 
     fn answer(&mut self, mut client: UnixStream) {
@@ -172,7 +201,7 @@ impl Supervisor {
         self.services.iter().position(|served| served.service.directory == directory)
     }
 
-    fn report(&mut self, index: usize, report: Report, fds: Vec<std::os::fd::OwnedFd>, client: UnixStream) {
+    fn report(&mut self, index: usize, report: Report, fds: Vec<OwnedFd>, client: UnixStream) {
         self.read_notification(index);
         if report == Report::Stopping && index >= self.compiled && !self.has_running_producer(index) {
             // A logger reads to the end of its input.
@@ -233,10 +262,9 @@ impl Supervisor {
     fn serve_record(&mut self, record: &Record, resumes: bool) -> Result<(), Error> {
         self.compiled = record.compiled.len();
         for (index, service) in record.services().enumerate() {
-            match Served::open(service.clone(), resumes, &mut self.requests) {
-                Ok(served) => self.services.push(served),
+            match self.add(service.clone(), resumes) {
                 Err(error) if index >= self.compiled => warn!("{error}"),
-                Err(error) => return Err(error),
+                result => result?,
             }
         }
         Ok(())
@@ -278,13 +306,10 @@ impl Supervisor {
 
         for service in record.scanned.drain(first_new..) {
             let is_wanted = Disk.resolve(&join(&service.directory, "down")).is_none();
-            match Served::open(service, false, &mut self.requests) {
-                Ok(mut served) => {
-                    if is_wanted {
-                        served.command(b'u', &mut self.requests);
-                    }
-                    self.services.push(served);
-                }
+            let index = self.services.len();
+            match self.add(service, false) {
+                Ok(()) if is_wanted => self.services[index].command(b'u', &mut self.requests),
+                Ok(()) => {}
                 Err(error) => error!("{error}; the service is not started"),
             }
         }
