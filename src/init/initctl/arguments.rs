@@ -160,12 +160,15 @@ pub(crate) enum Command {
     /// Prints the metrics of PID 1 and of each unit in Prometheus's text format. To feed the textfile collector of
     /// node_exporter: `initctl metrics >node.new && mv node.new /var/lib/node_exporter/node.prom`
     Metrics(Target),
-    /// Run a supervisord.conf, a Procfile or a crontab.
+    /// Run a supervisord.conf, a Procfile, a crontab or /etc/s6-overlay.
     ///
     /// Use this as the entrypoint of a container. It translates the files into one unit table, and executes
     /// clusteros-init in its own place. A warning names each setting that does not keep its meaning.
+    ///
+    /// The directory of s6-overlay runs alone. The words after it are the container's command, which starts after the
+    /// services.
     Run {
-        /// A supervisord.conf, a Procfile, a crontab or a unit table.
+        /// A supervisord.conf, a Procfile, a crontab, a unit table or the directory of s6-overlay.
         #[arg(required = true, value_name = "FILE", value_parser = path(), value_hint = ValueHint::FilePath)]
         files: Vec<PathBuf>,
         /// The time limit for a shutdown, such as 40s.
@@ -180,7 +183,8 @@ pub(crate) enum Command {
     /// Reads the table of the node (/etc/cluster-os/units.toml, then /etc/cluster-os/units.d/*.toml), and its
     /// env-files. Prints every mistake, and warns of probable ones.
     ///
-    /// If a FILE is a supervisord.conf, a Procfile or a crontab, the command prints it as a unit table.
+    /// If a FILE is a supervisord.conf, a Procfile or a crontab, the command prints it as a unit table. For
+    /// /etc/s6-overlay, it lists the services, or says why `initctl run` would refuse them.
     Check {
         /// Check these files instead. Together they form one table.
         #[arg(value_name = "FILE", value_parser = path(), value_hint = ValueHint::FilePath)]

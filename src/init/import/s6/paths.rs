@@ -22,6 +22,8 @@ pub const ONESHOT_RUNNER: &str = "/run/s6-rc/servicedirs/s6rc-oneshot-runner";
 pub const SCAN: &str = "/run/service";
 /// The FIFO of `s6-svscanctl`.
 pub const SCAN_CONTROL: &str = "/run/service/.s6-svscan/control";
+/// The file that `s6-svscan` locks.
+pub const SCAN_LOCK: &str = "/run/service/.s6-svscan/lock";
 /// The container's exit status.
 pub const EXIT_CODE: &str = "/run/s6-linux-init-container-results/exitcode";
 

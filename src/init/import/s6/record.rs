@@ -21,8 +21,7 @@ pub const BOOT: &str = "s6-boot";
 pub const SUPERVISOR: &str = "s6-supervisor";
 /// The command of `initctl` that all these units run.
 pub const COMMAND: &str = "s6-unit";
-/// The variable in which that command gets its [`Service`], as JSON. If `exec` named the service, PID 1 could mistake a
-/// process that it leaves behind for its daemon.
+/// The variable in which that command gets its [`Service`], as JSON.
 pub const SERVICE_VARIABLE: &str = "INITCTL_S6_SERVICE";
 
 /// s6 never kills a service that has no `timeout-kill`.
@@ -159,7 +158,7 @@ impl Record {
                 keys.set_text("type", "oneshot");
                 keys.set_text("restart", "never");
             }
-            Kind::Longrun { notifies, down_signal, .. } => {
+            Kind::Longrun { down_signal, .. } => {
                 // After a failure, the pause of s6 is part of the `finish` command. After exit 0 the unit is `done`, and
                 // so healthy, until the supervisor starts it again: images have services that exit at once on purpose.
                 keys.set("finish", self.argv("finish"));
@@ -167,9 +166,8 @@ impl Record {
                 keys.set("success-exit", "[]");
                 keys.set_text("backoff", "20ms");
                 keys.set_text("stop-signal", &signal::name(Signal(down_signal)));
-                if notifies {
-                    keys.set_text("ready", &format!("fd:{READY_FD}"));
-                }
+                // With this and `kill = "main"`, PID 1 takes no process that `run` leaves behind for its daemon.
+                keys.set_text("ready", &format!("fd:{READY_FD}"));
             }
         }
         keys.section(&service.unit)

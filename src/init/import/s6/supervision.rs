@@ -86,7 +86,7 @@ enum Pending {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Supervised {
     is_oneshot: bool,
-    /// Whether its unit has `ready`.
+    /// Whether it is ready only when it says so.
     notifies: bool,
     phase: Phase,
     pending: Pending,

@@ -58,6 +58,13 @@ fn start_in(
     name: Option<&Path>,
 ) -> Result<u8, Error> {
     let files: Vec<_> = files.iter().map(|path| join(&context.directory, &path.to_string_lossy())).collect();
+    if let Some(path) = files.iter().find(|path| Path::new(path).is_dir()) {
+        let next = "name a file, or /etc/s6-overlay; for runit's services, use `clusteros-wrap -- runsvdir`";
+        return Err(Error::new(
+            CONFIGURATION,
+            format!("unable to run {path}: it is a directory without s6-rc.d; {next}"),
+        ));
+    }
     let texts = read_all(&files, &context, read_files)?;
     let initctl = find_program("initctl", &context)?;
     let helper =

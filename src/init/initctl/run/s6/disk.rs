@@ -104,6 +104,14 @@ pub(super) fn link(target: &str, path: &str) -> Result<(), Error> {
     std::os::unix::fs::symlink(target, path).map_err(failure("create", path))
 }
 
+/// Locks the file `path` as s6's programs do, until the result is dropped.
+pub(super) fn hold_lock(path: &str) -> Result<File, Error> {
+    let file = File::create(path).map_err(failure("create", path))?;
+    // A file system may have no locks. The services run there, too.
+    let _ = sys::file::lock::take(&file);
+    Ok(file)
+}
+
 /// Opens the FIFO `path` for reading and writing, without blocking. Creates it if it is missing.
 pub(super) fn hold_fifo(path: &str) -> Result<File, Error> {
     // The open reports a failure.

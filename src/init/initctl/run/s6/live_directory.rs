@@ -25,12 +25,7 @@ pub(super) fn create() -> Result<File, Error> {
     disk::link(DATABASE, &join(LIVE, "compiled"))?;
     disk::link(SCAN, &join(LIVE, "scandir"))?;
     disk::write(&join(LIVE, "prefix"), "")?;
-
-    let path = join(LIVE, "lock");
-    let lock = File::create(&path).map_err(failure("create", &path))?;
-    // A file system without locks only lets `s6-rc` in too early.
-    let _ = sys::file::lock::take(&lock);
-    Ok(lock)
+    disk::hold_lock(&join(LIVE, "lock"))
 }
 
 /// Compiles `database`, and records which of its services are `up`. Does nothing if the image has no `s6-rc`.

@@ -84,19 +84,21 @@ fn connect_pipes(service: &Service) -> io::Result<()> {
 /// on to PID 1.
 fn announce(service: &Service, notification: Option<i32>) -> io::Result<()> {
     let pipe: Option<(OwnedFd, OwnedFd)> = notification.map(|_| descriptor::pipe()).transpose()?;
-    let mut fds = Vec::new();
-    if let Some((reader, _)) = &pipe {
-        fds.push(reader.as_raw_fd());
-        fds.extend(service.notifies().then_some(READY_FD));
+    let is_awaited = service.notifies() && pipe.is_some();
+    let mut fds = Vec::from_iter(pipe.iter().map(|(reader, _)| reader.as_raw_fd()));
+    // The write fails only if PID 1 is stopping the unit.
+    let report_ready = || _ = descriptor::write_once(READY_FD, b"\n");
+    if is_awaited {
+        fds.push(READY_FD);
+    } else {
+        report_ready();
     }
 
     let is_heard = report(service, Report::Started { pid: process::id().cast_signed() }, &fds);
-    if service.notifies() {
-        if !is_heard || pipe.is_none() {
-            let _ = descriptor::write_once(READY_FD, b"\n");
-        }
-        descriptor::close_inherited([READY_FD]);
+    if is_awaited && !is_heard {
+        report_ready();
     }
+    descriptor::close_inherited([READY_FD]);
 
     if let Some(((reader, writer), number)) = pipe.zip(notification) {
         drop(reader);

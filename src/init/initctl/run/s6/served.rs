@@ -78,12 +78,10 @@ impl Served {
             drop(fs::set_permissions(path(EVENTS), Permissions::from_mode(0o3730)));
         }
 
-        let lock = File::create(path(LOCK)).map_err(failure("create", path(LOCK)))?;
-        let _ = sys::file::lock::take(&lock);
         let mut served = Served {
             state: Supervised::new(service.is_oneshot(), service.notifies(), now()),
             control: disk::hold_fifo(&path(CONTROL))?,
-            _lock: lock,
+            _lock: disk::hold_lock(&path(LOCK))?,
             pipe: service.is_consumer().then(|| disk::hold_fifo(&path(PIPE))).transpose()?,
             notification: None,
             ready_fd: None,

@@ -21,7 +21,7 @@ use super::served::Served;
 use super::{container, leftovers};
 use crate::exit_code::{Error, FAILURE, OK};
 use import::host::join;
-use import::s6::paths::SCAN_CONTROL;
+use import::s6::paths::{SCAN_CONTROL, SCAN_LOCK};
 use import::s6::scan::scan;
 use import::s6::supervision::{Effect, Report};
 use import::s6::{Files, Record, Service};
@@ -55,6 +55,7 @@ pub(super) fn run() -> Result<u8, Error> {
     }
     container::settings();
 
+    let _lock = disk::hold_lock(SCAN_LOCK)?;
     let scan_control = disk::hold_fifo(SCAN_CONTROL)?;
     let controls =
         Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC).map_err(|errno| failure("wait for", "commands")(errno.into()))?;
