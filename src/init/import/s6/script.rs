@@ -19,7 +19,7 @@ pub(super) fn saving_mistake(script: &[u8]) -> Option<&'static str> {
     if BYTE_ORDER_MARKS.iter().any(|mark| script.starts_with(mark)) {
         Some("it begins with a byte order mark, which hides its #! line; save it as UTF-8 without one")
     } else if interpreter_line(script)?.contains(&b'\r') {
-        Some("its #! line has a carriage return; save it with Unix line endings")
+        Some("its #! line ends in CR LF; save it with Unix line endings")
     } else {
         None
     }

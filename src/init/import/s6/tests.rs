@@ -155,7 +155,7 @@ fn a_mistake_is_refused_with_its_file() {
         ("db/lock-fd", "5", "db/lock-fd", "the same number"),
         ("db/down-signal", "SIGSLEEP", "db/down-signal", "no signal"),
         ("db/flag-newpidns", "", "db/flag-newpidns", "no pid namespace"),
-        ("db/run", "#!/bin/sh\r\n", "db/run", "carriage return"),
+        ("db/run", "#!/bin/sh\r\n", "db/run", "CR LF"),
         ("db/run", "\u{feff}#!/bin/sh\n", "db/run", "byte order mark"),
         ("db/producer-for", "spare", "db/producer-for", "consumer-for"),
         ("db/consumer-for", "spare", "db/consumer-for", "producer-for"),
@@ -200,7 +200,7 @@ fn a_script_that_an_earlier_one_may_mend_gets_a_note() {
     ]);
     let expected = [
         "/etc/cont-init.d/10-plain: the script is not executable; use chmod +x",
-        "/etc/cont-init.d/20-windows: its #! line has a carriage return; save it with Unix line endings",
+        "/etc/cont-init.d/20-windows: its #! line ends in CR LF; save it with Unix line endings",
         "/etc/services.d/empty/run: the script is missing; create it",
     ];
     assert_eq!(Vec::from_iter(tree.notes.lines()), expected);

@@ -7,15 +7,17 @@ use std::env;
 use std::ffi::OsString;
 use std::os::fd::AsRawFd;
 use std::os::unix::process::CommandExt;
+use std::process::Command;
 use std::time::Duration;
 
 use nix::sys::signal::{SigSet, Signal};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
 use nix::unistd::{Pid, tcsetpgrp};
 
-use super::disk::failure;
+use super::disk::{self, failure};
 use super::{container, scripts};
 use crate::exit_code::{Error, OK};
+use import::s6::COMMAND;
 use sys::{Wait, signal, terminal};
 
 /// The time after which this process returns the memory of its start.
@@ -24,15 +26,15 @@ const IDLE_TIME: Duration = Duration::from_millis(100);
 /// Returns the exit status of the command.
 pub(super) fn run(argv: &[OsString]) -> Result<u8, Error> {
     let settings = container::settings();
-    let mut command = scripts::shell("cd \"$1\"; prefix=$2; shift 2; exec $prefix \"$@\"");
-    command.arg(env::current_dir().unwrap_or_default()).arg(&settings.command_prefix).args(argv);
-    let mut child = command.current_dir("/").process_group(0).spawn().map_err(failure("execute", "/bin/sh"))?;
-    let pid = child.id().cast_signed();
-
-    // The child must not inherit the mask.
+    let all = SigSet::all();
     let signals =
-        SigSet::all().thread_block().and_then(|()| SignalFd::with_flags(&SigSet::all(), SfdFlags::SFD_NONBLOCK));
+        all.thread_block().and_then(|()| SignalFd::with_flags(&all, SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC));
     let signals = signals.map_err(|errno| failure("wait for", "signals")(errno.into()))?;
+
+    let initctl = disk::read_record()?.initctl;
+    let child = Command::new(&initctl).args([COMMAND, "exec"]).args(argv).process_group(0).spawn();
+    let mut child = child.map_err(failure("execute", &initctl))?;
+    let pid = child.id().cast_signed();
     if terminal::is_foreground(libc::STDIN_FILENO) {
         let _ = tcsetpgrp(std::io::stdin(), Pid::from_raw(pid));
         // It may have been stopped for reading the terminal.
@@ -66,4 +68,12 @@ pub(super) fn run(argv: &[OsString]) -> Result<u8, Error> {
     }
     container::set_exit_code(status);
     Ok(status)
+}
+
+/// The child of [`run`]: unblocks the signals, which `Command` cannot do, and executes the command.
+pub(super) fn exec(argv: &[OsString]) -> Result<u8, Error> {
+    let mut command = scripts::shell("cd \"$1\"; prefix=$2; shift 2; exec $prefix \"$@\"");
+    command.arg(env::current_dir().unwrap_or_default()).arg(container::settings().command_prefix).args(argv);
+    let _ = SigSet::all().thread_unblock();
+    Err(failure("execute", "/bin/sh")(command.current_dir("/").exec()))
 }

@@ -50,6 +50,7 @@ pub(crate) fn run_step(step: &str, arguments: &[OsString]) -> Result<u8, Error> 
         "boot" => boot::run(),
         "supervisor" => supervisor::run(),
         "command" => command::run(arguments),
+        "exec" => command::exec(arguments),
         "run" => longrun::run(&service()?),
         "stop" => longrun::stop(&service()?),
         "finish" => longrun::finish(&service()?),
