@@ -15,8 +15,9 @@ use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
 
 use crate::tree::{self, get, remove, set};
-use crate::{NodeYaml, Platform, forms, k3s_binary};
+use crate::{NodeYaml, forms, k3s_binary};
 use base::text;
+use mesh::firewall::API_PORT;
 
 pub const KEY: &str = forms::MARKS;
 /// The entry below [`KEY`] that names the version of cluster.yaml which the inviting machine had.
@@ -120,17 +121,23 @@ pub(crate) fn has_invited_ports(file: &NodeYaml) -> bool {
 /// it has no such list, or a syntax error.
 pub fn without_invited_ports(content: &[u8]) -> Option<Vec<u8>> {
     let parsed = Some(NodeYaml::parse(content)).filter(has_invited_ports)?;
-    let opens_api = parsed.policy(Platform::Container, true)?.open_api;
     let edited = tree::edit(content, |file| {
         let mut marks = get(file, KEY).and_then(Value::as_object).cloned().unwrap_or_default();
         marks.retain(|key, _| key != ALLOW && key != MACHINE_PORTS);
         set_marks(file, marks);
         remove(file, ALLOW);
-        if opens_api {
+        if lists_api_of_virtual_ip(&parsed) {
             set(file, crate::firewall::OPEN_API, true.into());
         }
     });
     edited.ok()
+}
+
+/// Whether `firewall.allow` opens the API at a virtual IP. Any node may hold that address, so the port has to stay open
+/// without the list.
+pub(crate) fn lists_api_of_virtual_ip(file: &NodeYaml) -> bool {
+    let is_listed = file.firewall.policy.as_ref().is_some_and(|policy| policy.lists(API_PORT));
+    is_listed && file.config.roles.virtual_ip().is_some()
 }
 
 fn ports_mark(file: &NodeYaml) -> Option<Value> {
@@ -226,6 +233,11 @@ pub(crate) fn adopt_shared_values(file: &mut Sections, shared: &Sections) {
     let mut offered = settings(shared);
     if let Some(address) = get(shared, crate::virtual_ip::KEY) {
         offered.insert(VIRTUAL_IP.to_owned(), address.clone());
+    }
+
+    // After a rollback, 0.4.1 would take a blank list for none, and open every port.
+    if let Some(allow) = offered.get_mut(ALLOW).filter(|allow| allow.as_str().is_some_and(|it| it.trim().is_empty())) {
+        *allow = only_ssh();
     }
 
     let had_list = !lacks_list_of_ports(file);

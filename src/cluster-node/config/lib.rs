@@ -18,6 +18,7 @@ mod document;
 pub mod encoding;
 pub mod environment;
 pub mod firewall;
+mod firewall_policy;
 pub mod forms;
 pub mod inherited;
 pub mod install;
@@ -54,7 +55,6 @@ use environment::Change;
 use firewall::Firewall;
 use k3s_binary::K3sBinary;
 use login::Login;
-use mesh::firewall::{API_PORT, Policy};
 use reader::{Reader, UNKNOWN_KEY};
 
 /// A parsed node.yaml. The default is that of an empty file.
@@ -141,21 +141,6 @@ impl NodeYaml {
             auth_key_line: sections.get("cluster").child("auth_key").line,
             mistakes: Vec::new(),
         }
-    }
-
-    /// What the firewall enforces on this kind of node; `None` if it is off. SSH stays open if the file has a mistake,
-    /// and unless the mesh works, which may be the owner's only other way in.
-    pub fn policy(&self, platform: Platform, mesh_works: bool) -> Option<Policy> {
-        let mut policy = Policy { open_api: self.config.roles.opens_api(), ..self.firewall.policy.clone()? };
-        if platform != Platform::Machine && inherited::has_invited_ports(self) {
-            // Any node may hold the virtual IP, at which the owner has opened the API.
-            policy.open_api |= policy.lists(API_PORT) && self.config.roles.virtual_ip().is_some();
-            policy.allow = None;
-        }
-        if !mesh_works || self.mistakes.iter().any(Mistake::invalidates) {
-            policy.open_ssh();
-        }
-        Some(policy)
     }
 
     /// The mistakes that concern one part of the file.

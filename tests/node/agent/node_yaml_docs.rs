@@ -43,7 +43,8 @@ fn leaves(path: &str) -> Vec<String> {
     }
     // The parent map of these keys accepts any key, so no message of the parser lists them.
     if k3s_binary::KEY.rsplit_once('.').is_some_and(|(parent, _)| parent == path) {
-        children.extend([k3s_binary::KEY.to_owned(), child(path, "ephemeral"), child(path, "virtual_ip")]);
+        children.push(k3s_binary::KEY.to_owned());
+        children.extend(["ephemeral", "open_api", "virtual_ip"].map(|name| child(path, name)));
     }
     if children.is_empty() { vec![path.to_owned()] } else { children.iter().flat_map(|key| leaves(key)).collect() }
 }

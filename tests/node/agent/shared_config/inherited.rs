@@ -79,7 +79,7 @@ fn the_default_firewall_follows_cluster_yaml_and_opens_only_on_request() {
 
 #[test]
 fn no_port_is_closed_if_neither_file_has_an_allow_list() {
-    for shared in ["firewall: true", "firewall: {allow: ''}"] {
+    for shared in ["firewall: true", "firewall: {trust: [virbr0]}"] {
         let own = stored(&node_yaml("A", ""), shared);
         for content in [stored(&own, ""), own] {
             assert_eq!(NodeYaml::parse(&content).firewall.policy.expect("a firewall").allow, None, "{shared}");
