@@ -93,9 +93,12 @@ flipped_bit() {
     add_photos 100k {1..8} || return
     succeeds || return
     flip_a_bit || return
+    # A restore would take the lost part from an unchanged photo.
+    (cd "$photos" && md5sum ./*.jpg) >sums || return
+    add_photos 100k {1..8} || return
 
     refuses "the other files are in $storage/.set-aside/" agent restore --volume default/photos || return
-    has_photo_count "$storage/.set-aside" 7 || return
+    [ "$(cd "$storage"/.set-aside/*.incomplete && md5sum --check "$work/sums" | grep -c OK)" = 7 ] || return
     has_photo_count "$photos" 8 || return
 
     ! restore_onto new || return
@@ -163,6 +166,7 @@ many_missing_files() {
     add_photos 40k {1..12} || return
     succeeds || return
     find server/n1/data -type f -size +300k -delete
+    rm "$photos"/* || return
 
     refuses 'and 2 more' agent restore --volume default/photos || return
     [ "$(wc -l <"$(echo "$storage"/.set-aside/*.missing)")" = 12 ] || return
@@ -202,6 +206,7 @@ empty_snapshot_files() {
     put "$photos" early || return
     succeeds || return
     touch mark || return
+    for claim in a b c; do put "$storage/pvc-2_default_$claim" more; done
     put "$photos" late || return
     succeeds || return
     find server/n1/snapshots -type f -newer mark -exec truncate -s 0 {} +
@@ -281,6 +286,7 @@ sparse_file_and_a_break() {
     truncate -s 200M "$photos/image.jpg" || return
     succeeds || return
     sum=$(md5sum <"$photos/image.jpg")
+    rm "$photos/image.jpg" || return
 
     echo 'restore 1 20000000' >breaks
     agent restore --volume default/photos || return

@@ -142,7 +142,7 @@ class History:
 
         if named:
             chosen = self.random.choice(named)
-            result = agent("restore", "--volume", f"default/{claim}", "--at", chosen.id[:8])
+            result = agent("restore", "--volume", f"default/{claim}", "--at", chosen.id[:8], "--yes")
             assert chosen.files <= sound_files(STORAGE), f"the named backup lacks files: {result.stdout}"
 
     # The events.
@@ -242,6 +242,24 @@ class History:
         self.require_brought(claim, before, result.stdout)
         require_kept(before, self.oracle.snapshots())
 
+    def restore_over_files(self):
+        """Tries two backups in a row. Each brings exactly its files, or changes nothing."""
+        claim = self.random.choice(CLAIMS)
+        copies = sorted((it for it in self.oracle.snapshots() if it.source == claim), key=lambda it: it.day)
+        for chosen in self.random.sample(copies, min(2, len(copies))):
+            volume(claim).mkdir(parents=True, exist_ok=True)
+            for file in sorted(volume(claim).iterdir())[::2]:
+                file.write_text("a mistake")
+            present = {it.name: it.read_bytes() for it in volume(claim).iterdir()}
+
+            result = agent("restore", "--volume", f"default/{claim}", "--at", chosen.id[:8], "--yes")
+            now = {it.name: it.read_bytes() for it in volume(claim).iterdir()}
+            assert result.returncode == 0 or now == present, f"a failed restore has changed the volume: {result.stdout}"
+            if chosen.is_whole:
+                assert now == {name: content(name) for name in chosen.files}, f"it has {sorted(now)}: {result.stdout}"
+            left = [*STORAGE.glob(f".set-aside/*_{claim}.*.incomplete")]
+            assert len(left) <= 1, f"the retries add up: {left}"
+
     def restore_node(self):
         before = self.oracle.snapshots()
         if not any(it.source == "settings" and it.is_whole for it in before):
@@ -278,7 +296,8 @@ class History:
             self.repair: 1.5,
             self.new_destination: 1,
             self.older_destination: 1.5,
-            self.restore_volume: 4,
+            self.restore_volume: 3,
+            self.restore_over_files: 1.5,
             self.restore_node: 1.5,
         }
         events = self.random.choices(list(weights), list(weights.values()), k=count)

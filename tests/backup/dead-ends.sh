@@ -24,6 +24,7 @@ damaged_volume() {
     large "$cache" 3M || return
     succeeds || return
     find server/n1/data -type f -size +2M -delete || return
+    large "$cache" 3M || return
     refuses 'nothing is changed' agent restore --volume default/cache || return
     [ -e "$cache/large" ] || return
     leaves_nothing || return

@@ -6,6 +6,7 @@ computers among which only the owner can choose.
 """
 
 import datetime
+import json
 import os
 import random
 import shutil
@@ -153,7 +154,9 @@ class History:
         computer.runs.append(Run(computer.files, error < 0 * YEAR))
         computer.has_own_run = True
         starts = (WORK / "starts").read_text().split()
-        assert follows_a_kill or len(starts) <= sources + 4, f"restic was started for {starts}"
+        # The proof lists a backup, and restores a sample of it.
+        proof = 2 if "restore" in starts else 0
+        assert follows_a_kill or len(starts) <= sources + 4 + proof, f"restic was started for {starts}"
 
     def prune(self):
         # Plain restic goes by the times, so the manual has the owner look at these first.
@@ -193,20 +196,61 @@ class History:
             return
         mount_disk(computer.disk)
         claim, wanted = self.random.choice(sorted(computer.runs[-1].files.items()))
-        shutil.rmtree(volume(claim), ignore_errors=True)
-        volume(claim).mkdir()
+        if self.random.random() < 0.5:
+            shutil.rmtree(volume(claim), ignore_errors=True)
+        volume(claim).mkdir(exist_ok=True)
+        for name in self.random.sample("abc", self.random.randint(0, 2)):
+            (volume(claim) / name).write_text("a mistake")
 
-        result = agent("restore", "--volume", f"default/{claim}")
-        may_ask = not computer.is_successor and any(it.has_written for it in self.computers if it is not computer)
-        if may_ask and f"--from {computer.node_id} (this node" in result.stdout:
-            result = agent("restore", "--volume", f"default/{claim}", "--from", computer.node_id)
-        assert result.returncode == 0, f"the restore is refused: {result.stdout}"
-
+        self.run_for(computer, "restore", "--volume", f"default/{claim}")
         computer.files = files_on_disk()
         assert computer.files[claim] == wanted, f"{claim} of computer {computer.disk} has {computer.files[claim]}, and not {wanted}"
 
+    def restore_file(self):
+        computer = self.random.choice([it for it in self.computers if it.is_on])
+        if not computer.has_own_run:
+            return
+        mount_disk(computer.disk)
+        claim, saved = self.random.choice(sorted(computer.runs[-1].files.items()))
+        name = self.random.choice(sorted(saved))
+        volume(claim).mkdir(exist_ok=True)
+        (volume(claim) / name).write_text("a mistake")
+        if self.random.random() < 0.5:
+            (volume(claim) / name).unlink()
+        wanted = files_on_disk()
+
+        listed = json.loads(self.run_for(computer, "backup", "list", f"default/{claim}", "--json"))
+        assert [it["name"] for it in listed["files"]] == [f"default/{claim}/{it}" for it in sorted(saved)], f"it lists {listed}"
+
+        if self.random.random() < 0.5:
+            self.run_for(computer, "restore", "--volume", f"default/{claim}/{name}")
+            wanted[claim][name] = saved[name]
+        else:
+            self.run_for(computer, "restore", "--volume", f"default/{claim}/{name}", "--to", ROOT / "rescued")
+            assert (ROOT / "rescued" / name).read_text() == saved[name], f"{name} has another content"
+            shutil.rmtree(ROOT / "rescued")
+        computer.files = files_on_disk()
+        assert computer.files == wanted, f"computer {computer.disk} has {computer.files}, and not {wanted}"
+
+    def run_for(self, computer, *arguments):
+        """Runs a command that selects a backup, and answers its question with the computer's own id."""
+        result = agent(*arguments)
+        may_ask = not computer.is_successor and any(it.has_written for it in self.computers if it is not computer)
+        if may_ask and f"--from {computer.node_id} (this node" in result.stdout:
+            result = agent(*arguments, "--from", computer.node_id)
+        assert result.returncode == 0, f"{arguments} is refused: {result.stdout}"
+        return result.stdout
+
     def play(self, count):
-        weights = {self.night: 12, self.restore_node: 3, self.restore_volume: 4, self.reinstall: 0.7, self.repair: 1, self.prune: 1}
+        weights = {
+            self.night: 12,
+            self.restore_node: 3,
+            self.restore_volume: 3,
+            self.restore_file: 2,
+            self.reinstall: 0.7,
+            self.repair: 1,
+            self.prune: 1,
+        }
         events = [self.reinstall, *self.random.choices(list(weights), list(weights.values()), k=count), self.restore_node]
         for event in events:
             print(event.__name__, flush=True)

@@ -3,6 +3,7 @@
 # IPC namespaces of its own. It needs root.
 #
 #   LAB_BIN=DIR tests/backup/instant.sh      ROUNDS is the number of backups of the databases, by default 1
+# shellcheck disable=SC2119 # no scene gives `configure` a line
 set -uo pipefail
 # PostgreSQL is fetched before the test loses its network.
 if [ "${1:-}" != inside ] && [ -z "${POSTGRESQL:-}" ]; then

@@ -252,6 +252,7 @@ starts_at_most() {
 }
 
 # With the settings there are four sources. The first run creates the repository, and the last checks and prunes it.
+# Both prove it, which takes two starts.
 few_starts() {
     local volume
     for volume in a b c; do
@@ -260,9 +261,9 @@ few_starts() {
     rm -r server/n1 || return
     configure '  keep_daily: 1' '  keep_weekly: 0' '  keep_monthly: 0' || return
     clock '9 days ago' || return
-    starts_at_most 8 || return
+    starts_at_most 10 || return
     rm clock "$root/var/lib/cluster-os/backup.json" || return
-    starts_at_most 8 || return
+    starts_at_most 10 || return
     grep -x prune starts
 }
 
@@ -291,9 +292,10 @@ repository_of_0_3_0() {
     has_contents "$photos" third
 }
 
-# 0.4.0 has saved a node, restored it, and saved the successor, whose record names the predecessor.
-repository_of_0_4_0() {
-    local stored=$here/../data/stored/0.4.0/backup vm=$storage/pvc-2_default_vm db=$storage/pvc-3_default_db
+# `repository_of VERSION TIME`: that release has saved a node at TIME, restored it, and saved the successor, whose record
+# names the predecessor.
+repository_of() {
+    local stored=$here/../data/stored/$1/backup vm=$storage/pvc-2_default_vm db=$storage/pvc-3_default_db
     cp -r "$stored/repository/." server/n1 || return
 
     computer small 50m || return
@@ -313,11 +315,13 @@ repository_of_0_4_0() {
     night third || return
     has_no_finding || return
     has_kinds _photos 'complete complete complete' || return
-    volume_has first --at 2027-01-03T02:25:54 || return
+    volume_has first --at "$2" || return
 
     restore_onto new || return
     has_contents "$photos" third
 }
+repository_of_0_4_0() { repository_of 0.4.0 2027-01-03T02:25:54; }
+repository_of_0_4_1() { repository_of 0.4.1 2027-01-04T20:11:40; }
 
 # A successor goes back to the last release for a night.
 rollback() {
@@ -443,7 +447,8 @@ read_only_disk() {
 
 scenes rehearsal reinstall cloned_disk expelled_node wrong_clocks retained_directory claim_that_is_created_again \
     volume_of_a_dead_node killed_run lost_during_the_first_upload reader forget_of_the_manual few_starts repository_of_0_3_0 \
-    repository_of_0_4_0 split_by_0_4_0 destination_that_was_away destination_that_stays_older moved_repository read_only_disk
+    repository_of_0_4_0 repository_of_0_4_1 split_by_0_4_0 destination_that_was_away destination_that_stays_older \
+    moved_repository read_only_disk
 if [ -n "${RELEASES:-}" ]; then
     scenes rollback
 else

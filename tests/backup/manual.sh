@@ -35,17 +35,29 @@ turn_backups_on() {
     grep 'default/photos.*complete\|complete.*default/photos' <<<"$printed"
 }
 
+one_file() {
+    configure || return
+    mkdir -p "$photos/2026" || return
+    echo wedding >"$photos/2026/a.jpg" || return
+    night photo || return
+    rm "$photos/2026/a.jpg" || return
+
+    read_guide backup 'Restore a file or a directory'
+    follow 'backup list' on_node || return
+    grep -x wedding "$photos/2026/a.jpg"
+}
+
 volume_of_a_day() {
     configure || return
-    clock '2026-02-28 02:00' || return
+    clock '2 days ago 02:00' || return
     night earlier || return
-    clock '2026-03-01 23:00' || return
+    clock 'yesterday 23:00' || return
     night wanted || return
-    clock '2026-03-02 02:00' || return
+    rm clock || return
     night mistake || return
 
     read_guide backup 'Restore a volume or a disk'
-    follow '--at 2026-03-01' on_node || return
+    follow '--at yesterday' on_node || return
     has_contents "$photos" wanted || return
     has_contents "$(grep -o "$storage/.set-aside/[^; ]*" <<<"$printed")" mistake
 }
@@ -148,7 +160,7 @@ new_password() {
 }
 
 rehearsal_of_a_volume() {
-    local before directory
+    local before
     node=node1 configure || return
     night photo || return
     before=$(find server/node1 -type f | sort)
@@ -156,9 +168,10 @@ rehearsal_of_a_volume() {
     configure || return
 
     read_guide reference/backup 'Rehearse a restore'
-    follow '--from node1' on_node || return
-    directory=$(grep -o "$root/[^;, ]*" <<<"$printed" | tail -n 1)
-    has_contents "$directory" photo || return
+    take '--from node1' || return
+    typed=${typed/\/data/$root/data}
+    attempt on_node || return
+    has_contents "$root/data/trial/${photos##*/}" photo || return
     [ "$(find server/node1 -type f | sort)" = "$before" ] || because 'the rehearsal has changed the repository'
 }
 
@@ -199,6 +212,6 @@ plain_restic() {
     [ ! -e "restored$photos/file" ]
 }
 
-scenes turn_backups_on volume_of_a_day volume_of_another_node backups_of_an_earlier_computer backups_of_a_deleted_volume \
-    repair new_password rehearsal_of_a_volume rehearsal_of_a_node plain_restic
+scenes turn_backups_on one_file volume_of_a_day volume_of_another_node backups_of_an_earlier_computer \
+    backups_of_a_deleted_volume repair new_password rehearsal_of_a_volume rehearsal_of_a_node plain_restic
 summary

@@ -63,7 +63,8 @@ fails_with() {
     says "$1" findings
 }
 findings() { agent backup status --json | jq -r '.findings[].text'; }
-has_no_finding() { [ -z "$(findings)" ] || because "a finding stays: $(findings)"; }
+# The former files of a restore are a finding until they are removed; parts.sh checks that one.
+has_no_finding() { ! findings | grep -v '^a restore has set files aside' || because "a finding stays: $(findings)"; }
 # Makes a backup, and checks that no finding remains.
 succeeds() { agent backup now && has_no_finding; }
 

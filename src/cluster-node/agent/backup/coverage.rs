@@ -67,7 +67,8 @@ impl<'a> Coverage<'a> {
             left_out: left_out.into_iter().collect(),
             vanished: self.vanished(line),
             beside_the_backups: self.beside_the_backups(),
-            downloads: self.downloads(),
+            downloads: self.left_by_restores(placement::stages),
+            set_aside: self.left_by_restores(placement::asides),
             caches: caches.into_iter().take(MAX_CACHES).collect(),
         }
     }
@@ -172,14 +173,14 @@ impl<'a> Coverage<'a> {
         is_wanted && !self.is_excluded(&path) && !has_files(&path) && !namesakes.any(|it| has_files(&it.path))
     }
 
-    /// The staging directories in which unfinished restores have left files.
-    fn downloads(&self) -> Vec<String> {
+    /// What `find` reports beside any source.
+    fn left_by_restores(&self, find: fn(&Path) -> Vec<PathBuf>) -> Vec<String> {
         // A volume has no directory before its restore has ended, so a made-up name stands for all volumes.
         let any_volume = self.volume_directory().join("pvc");
         let targets = self.sources.iter().map(|source| &source.path).chain([&any_volume]);
 
-        let stages = BTreeSet::from_iter(targets.flat_map(|target| placement::stages(target)));
-        stages.iter().map(|stage| self.shown(stage)).collect()
+        let found = BTreeSet::from_iter(targets.flat_map(|target| find(target)));
+        found.iter().map(|path| self.shown(path)).collect()
     }
 
     fn volume_directory(&self) -> PathBuf {

@@ -1,20 +1,23 @@
-//! The steps after a backup: the weekly check, the retention, the correction of tags, and the weekly prune.
+//! The steps after a backup: the weekly check and proof, the retention, the correction of tags, and the weekly prune.
 //!
-//! All but the check need the repository's exclusive lock. A step that fails does not fail the run, and is tried again
-//! after the next run. A retention that keeps failing is a finding.
+//! All but the check and the proof need the repository's exclusive lock. A step that fails does not fail the run, and is
+//! tried again after the next run. A retention that keeps failing is a finding.
 
 use log::warn;
 
 use super::lock::Lock;
+use super::proof;
 use super::restic::Restic;
+use base::text::printable;
 use config::backup::Retention;
-use node::clock;
+use node::{Paths, clock};
 use upkeep::backup::copy::{Kind, Snapshot};
 use upkeep::backup::line::Line;
 use upkeep::backup::retention;
 use upkeep::backup::state::{Setback, State};
 
 pub(super) struct Housekeeping<'a> {
+    pub paths: &'a Paths,
     pub restic: &'a Restic<'a>,
     pub lock: &'a Lock,
     /// `None` if nothing may be forgotten.
@@ -33,6 +36,11 @@ impl Housekeeping<'_> {
             state.end_check(clock::unix_time(), self.restic.check(part).map_err(base::Error::from));
         }
 
+        // The proof precedes the correction of tags, which changes the ids.
+        if state.is_proof_due(clock::unix_time()) {
+            self.prove(line, state);
+        }
+
         // The repair of a damaged repository may need its older snapshots.
         let retention = if state.check_failure.is_none() { self.retention } else { None };
         let mut expired = Vec::new();
@@ -46,6 +54,20 @@ impl Housekeeping<'_> {
         let is_prune_due = checked_part.is_some() || self.is_full || state.prune_failure.is_some();
         if retention.is_some() && state.has_garbage && is_prune_due {
             self.prune(state);
+        }
+    }
+
+    fn prove(&self, line: &Line, state: &mut State) {
+        match proof::prove(self.paths, self.restic, self.lock, line, state.proofs) {
+            Ok(false) => {}
+            Ok(true) => state.end_proof(clock::unix_time(), Ok(())),
+            Err(cause) => {
+                warn!(
+                    "unable to restore a sample: {}; trying again after the next backup",
+                    printable(&cause.to_string())
+                );
+                state.end_proof(clock::unix_time(), Err(cause));
+            }
         }
     }
 

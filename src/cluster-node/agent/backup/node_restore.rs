@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use log::info;
 
-use super::download::{self, Failure};
+use super::download::{self, Download, Failure};
 use super::lock::Lock;
 use super::restic::Restic;
 use super::{manifest, placement, repository, roll_call, sources};
@@ -200,7 +200,8 @@ impl Successor<'_> {
         }
 
         restic.probe().map_err(|error| Obstacle::General(error.into()))?;
-        let cause = match download::fetch(restic, self.lock, &item.snapshot, &fetched) {
+        let download = Download { snapshot: &item.snapshot, inner: "", fetched: &fetched, target: &target };
+        let cause = match download.perform(restic, self.lock, None) {
             Ok(_) if download::is_cut(&item.snapshot, &fetched) => format!(
                 "'restic repair' has cut files of its backup short, which is in {}; 'node-agent restore --volume {}' \
                  takes it as it is",
@@ -214,7 +215,7 @@ impl Successor<'_> {
             }
             Err(Failure::Repository(cause)) => return Err(Obstacle::General(cause)),
             Err(Failure::Disk(cause)) => return Err(Obstacle::Disk(cause)),
-            Err(Failure::Damaged(missing)) => download::salvage(&missing, &fetched, &target),
+            Err(Failure::Damaged(missing)) => download.salvage(&missing),
             Err(failure @ Failure::TooLarge) => Error::from(failure).to_string(),
         };
         item.failure = Some(cause.clone());

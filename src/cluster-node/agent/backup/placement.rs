@@ -2,6 +2,7 @@
 //! and called again.
 
 use std::fs::{self, DirBuilder, File, Metadata};
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, lchown};
 use std::path::{Path, PathBuf};
@@ -9,6 +10,7 @@ use std::path::{Path, PathBuf};
 use log::warn;
 
 use super::mount_table;
+use base::bail;
 use base::logging::reason;
 use base::text::printable;
 use config::disks::LOCAL_PATH_DIRECTORY;
@@ -26,6 +28,10 @@ const STAGE: &str = ".restoring";
 const ASIDE: &str = ".set-aside";
 /// The suffix of a directory with the files of a damaged backup.
 const INCOMPLETE: &str = ".incomplete";
+/// The suffix of the list of the files that such a directory lacks.
+pub(super) const MISSING: &str = ".missing";
+/// The length to which a name is cut, so that a date and a suffix fit.
+const MAX_NAME_BYTES: usize = 200;
 /// The name of the directory that holds the [copies](super::aside) of a running backup.
 pub(super) const COPIES: &str = ".backing-up";
 /// The working directories of restores, and [`COPIES`]. Backups exclude them.
@@ -44,8 +50,82 @@ fn beside(target: &Path, name: &str) -> PathBuf {
 
 /// Where `snapshot` is fetched to, on its way to `target`.
 pub(super) fn fetched(target: &Path, snapshot: &Snapshot) -> PathBuf {
-    let stage = beside(target, STAGE).join(format!("{:.ID_DIGITS$}", snapshot.id));
-    stage.join(Path::new(&snapshot.path).file_name().unwrap_or_default())
+    fetched_part(target, snapshot, "")
+}
+
+/// Where the directory of `snapshot` is fetched to, with only the path `inner` in it. The stage is beside `anchor`.
+pub(super) fn fetched_part(anchor: &Path, snapshot: &Snapshot, inner: &str) -> PathBuf {
+    let mut name = format!("{:.ID_DIGITS$}", snapshot.id);
+    if !inner.is_empty() {
+        let mut hasher = DefaultHasher::new();
+        inner.hash(&mut hasher);
+        name += &format!("_{:08x}", hasher.finish() >> 32);
+    }
+    beside(anchor, STAGE).join(name).join(Path::new(&snapshot.path).file_name().unwrap_or_default())
+}
+
+/// The end of a stage's name that tells which path of the source it has; empty for the whole source.
+fn part_mark(name: &str) -> &str {
+    name.find('_').map_or("", |start| &name[start..])
+}
+
+fn name_of(path: &Path) -> &str {
+    path.file_name().and_then(|name| name.to_str()).unwrap_or_default()
+}
+
+fn stage_of(fetched: &Path) -> &Path {
+    fetched.parent().unwrap_or(fetched)
+}
+
+/// The working directory `name` on the disk of `fetched`.
+fn working_directory(fetched: &Path, name: &str) -> PathBuf {
+    stage_of(stage_of(fetched)).with_file_name(name)
+}
+
+/// Fails if another user could redirect the files, as in a directory that all users may write.
+pub(super) fn require_own_directories(fetched: &Path) -> base::Result<()> {
+    for directory in [STAGE, ASIDE].map(|name| working_directory(fetched, name)) {
+        // A file system without owners shows that of its mount for all files.
+        let is_trusted = |uid| uid == nix::unistd::geteuid().as_raw() || is_owner_of_parent(&directory, uid);
+        if directory.symlink_metadata().is_ok_and(|found| !found.is_dir() || !is_trusted(found.uid())) {
+            bail!("{} is not from a restore; move it away", directory.display());
+        }
+    }
+    Ok(())
+}
+
+fn is_owner_of_parent(path: &Path, uid: u32) -> bool {
+    path.parent().is_some_and(|parent| parent.metadata().is_ok_and(|found| found.uid() == uid))
+}
+
+/// What earlier restores of the same files as `fetched` have left: the stages of other snapshots, and the files of
+/// damaged ones.
+pub(super) fn leftovers(fetched: &Path) -> Vec<PathBuf> {
+    let name = name_of(fetched);
+    let mark = part_mark(name_of(stage_of(fetched)));
+
+    let stages = files::entries(working_directory(fetched, STAGE)).map(|entry| entry.path());
+    let staged = stages.filter(|stage| part_mark(name_of(stage)) == mark).map(|stage| stage.join(name));
+
+    let is_incomplete = |path: &PathBuf| {
+        let parts = name_of(path).strip_suffix(INCOMPLETE).and_then(|rest| rest.rsplit_once('.'));
+        parts.is_some_and(|(source, date)| source == name && part_mark(date) == mark)
+    };
+    let incomplete = files::entries(working_directory(fetched, ASIDE)).map(|entry| entry.path()).filter(is_incomplete);
+
+    let is_directory = |path: &PathBuf| path.symlink_metadata().is_ok_and(|found| found.is_dir());
+    staged.chain(incomplete).filter(|path| path != fetched).filter(is_directory).collect()
+}
+
+/// Removes one of the [`leftovers`], or what belonged to it if it has moved.
+pub(super) fn remove_leftover(leftover: &Path) {
+    if stage_of(leftover).ends_with(ASIDE) {
+        remove_or_warn(leftover);
+        // Most have no such list.
+        drop(fs::remove_file(format!("{}{MISSING}", leftover.display())));
+    } else {
+        clear_stage_or_warn(leftover);
+    }
 }
 
 /// Takes over a download of version 0.4.0, which did not give each snapshot a stage of its own.
@@ -92,6 +172,12 @@ pub(super) fn stages(target: &Path) -> Vec<PathBuf> {
     all.filter(|stage| has_any_file(stage).unwrap_or(false)).collect()
 }
 
+/// The files that restores of `target` and of its neighbours have set aside.
+pub(super) fn asides(target: &Path) -> Vec<PathBuf> {
+    let all = files::entries(beside(target, ASIDE)).map(|entry| entry.path());
+    all.filter(|path| !name_of(path).ends_with(MISSING) && has_any_file(path).unwrap_or(true)).collect()
+}
+
 /// What other restores have left on the disk of `fetched`: their stages, and the files of damaged backups.
 pub(super) fn remains_around(fetched: &Path) -> Vec<PathBuf> {
     let Some(stages) = fetched.ancestors().find(|path| path.ends_with(STAGE)) else { return Vec::new() };
@@ -101,9 +187,10 @@ pub(super) fn remains_around(fetched: &Path) -> Vec<PathBuf> {
     others.chain(aside.filter(|path| path.to_string_lossy().ends_with(INCOMPLETE))).collect()
 }
 
-/// Moves the incomplete files of `target` out of their stage, and returns where they are.
-pub(super) fn keep_incomplete(fetched: &Path, target: &Path) -> io::Result<PathBuf> {
-    let aside = new_aside(target, INCOMPLETE)?;
+/// Moves the incomplete files out of their stage, and returns where they are.
+pub(super) fn keep_incomplete(fetched: &Path) -> io::Result<PathBuf> {
+    let suffix = format!("{}{INCOMPLETE}", part_mark(name_of(stage_of(fetched))));
+    let aside = new_aside(&working_directory(fetched, ASIDE), fetched, &suffix)?;
     rename::without_replacing(fetched, &aside)?;
 
     // The files have moved, so the caller must get their new path even if the sync fails.
@@ -215,33 +302,82 @@ fn copy_attributes(from: &Path, to: &Path, source: &Metadata) -> io::Result<()> 
     result.and(to.set_permissions(source.permissions()))
 }
 
-/// Replaces `target` with `fetched`, and returns where the former files are. Unless a mount is in the way, a single
-/// rename exchanges the two directories, so after a power cut `target` has either all old or all new files.
-pub(super) fn replace(fetched: &Path, target: &Path) -> io::Result<Option<PathBuf>> {
-    if !target.exists() || Obstacles::of(target)?.are_in(&fs::canonicalize(target)?) {
-        let aside = set_aside(target)?;
-        move_in(fetched, target)?;
-        return Ok(aside);
+/// Replaces `target` with the path `inner` of `fetched`, and returns where the former files are. Unless a mount is in the
+/// way, a single rename exchanges the two, so after a power cut `target` has either all old or all new files.
+pub(super) fn replace(fetched: &Path, inner: &Path, target: &Path) -> io::Result<Option<PathBuf>> {
+    let new = PathBuf::from_iter(fetched.components().chain(inner.components()));
+    let is_new_directory = new.symlink_metadata()?.is_dir();
+    let asides = working_directory(fetched, ASIDE);
+
+    let aside = match target.symlink_metadata() {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            rename::without_replacing(&new, target)?;
+            None
+        }
+        Ok(found) if (found.is_dir() || fetched.starts_with(target)) && Obstacles::block(target)? => {
+            if !is_new_directory {
+                return Err(io::ErrorKind::IsADirectory.into());
+            }
+            let aside = move_aside(target, &asides)?;
+            merge(&new, target)?;
+            aside
+        }
+        _ => {
+            // The former files must never be in the stage, which the next restore overwrites.
+            let aside = new_aside(&asides, target, "")?;
+            rename::without_replacing(&new, &aside)?;
+            sync(&asides)?;
+            rename::exchange(&aside, target)?;
+            Some(aside)
+        }
+    };
+
+    sync(stage_of(fetched))?;
+    clear_stage_or_warn(fetched);
+    Ok(aside)
+}
+
+/// Returns the path `inner`, which backups leave out, from the former files in `aside` to `target`. It stays if the
+/// backup had files there.
+pub(super) fn take_back(aside: &Path, target: &Path, inner: &Path) -> io::Result<()> {
+    let (mut from, mut to) = (aside.to_owned(), target.to_owned());
+    if aside.join(inner).symlink_metadata().is_err() {
+        return Ok(());
     }
 
-    // The former files must never be in the stage, which the next restore overwrites.
-    let aside = new_aside(target, "")?;
-    rename::without_replacing(fetched, &aside)?;
-    sync(target)?;
-    rename::exchange(&aside, target)?;
-    sync(target)?;
+    for parent in inner.parent().into_iter().flatten() {
+        from.push(parent);
+        to.push(parent);
+        let source = from.symlink_metadata()?;
+        if !source.is_dir() {
+            return Ok(());
+        }
+        if to.symlink_metadata().is_err() {
+            fs::create_dir(&to)?;
+            copy_attributes(&from, &to, &source)?;
+        } else if to.is_symlink() {
+            return Err(io::ErrorKind::NotADirectory.into());
+        }
+    }
 
-    clear_stage_or_warn(fetched);
-    Ok(Some(aside))
+    let to = target.join(inner);
+    if !has_any_file(&to).unwrap_or(true) {
+        merge(&aside.join(inner), &to)?;
+    }
+    sync(target)
 }
 
 /// Moves the files of `target` away, and returns where they are; `None` if it had none.
 pub(super) fn set_aside(target: &Path) -> io::Result<Option<PathBuf>> {
+    move_aside(target, &beside(target, ASIDE))
+}
+
+fn move_aside(target: &Path, asides: &Path) -> io::Result<Option<PathBuf>> {
     if !has_any_file(target)? {
         return Ok(None);
     }
 
-    let aside = new_aside(target, "")?;
+    let aside = new_aside(asides, target, "")?;
     Obstacles::of(target)?.move_away(&fs::canonicalize(target)?, &aside)?;
     sync(&aside)?;
     Ok(Some(aside))
@@ -262,18 +398,24 @@ impl Obstacles {
         let mounts = Vec::from_iter(points.iter().filter(|it| it.starts_with(&target) && **it != target).cloned());
 
         // The subdirectories of `KEPT` are also mounted at their own paths, such as `/data`, and disks may be mounted
-        // in them. Each such mount point is translated to its path below the target.
+        // in them. Each such mount point is translated to its path below `KEPT`.
         let mut fixed = Vec::new();
-        if let Some(root) = target.to_str().and_then(|path| path.strip_suffix(KEPT)) {
+        if let Some(root) = target.ancestors().find_map(|path| path.to_str()?.strip_suffix(KEPT)) {
+            let kept = PathBuf::from(format!("{root}{KEPT}"));
             let root = format!("{root}/");
             let relative = points.iter().filter_map(|point| point.strip_prefix(&root).ok());
-            fixed.extend(relative.map(|path| target.join(path)));
+            fixed.extend(relative.map(|path| kept.join(path)));
         }
         if is_fixed(&target) {
             fixed.push(target);
         }
 
         Ok(Obstacles { mounts, fixed })
+    }
+
+    /// Whether the directory `target` cannot be renamed as a whole.
+    fn block(target: &Path) -> io::Result<bool> {
+        Ok(Obstacles::of(target)?.are_in(&fs::canonicalize(target)?))
     }
 
     fn are_in(&self, directory: &Path) -> bool {
@@ -295,12 +437,15 @@ impl Obstacles {
     }
 }
 
-/// An unused path for files of `target`, which ends with `suffix`.
-fn new_aside(target: &Path, suffix: &str) -> io::Result<PathBuf> {
-    let directory = beside(target, ASIDE);
-    create_private(&directory)?;
+/// An unused path in `directory` for files of `target`, which ends with `suffix`.
+fn new_aside(directory: &Path, target: &Path, suffix: &str) -> io::Result<PathBuf> {
+    create_private(directory)?;
 
-    let mut name = format!("{}.{}", target.file_name().unwrap_or_default().display(), date::format(clock::unix_time()));
+    let mut name = target.file_name().unwrap_or_default().to_string_lossy().into_owned();
+    while name.len() > MAX_NAME_BYTES {
+        name.pop();
+    }
+    name += &format!(".{}", date::format(clock::unix_time()));
     loop {
         let aside = directory.join(format!("{name}{suffix}"));
         if aside.symlink_metadata().is_err() {

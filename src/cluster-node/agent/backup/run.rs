@@ -1,7 +1,6 @@
 //! One backup run: saves each source, and then the settings. The snapshot of the settings carries the run's record,
 //! which lists the other snapshots of the run.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use log::{info, warn};
@@ -15,7 +14,7 @@ use super::restic::{Error, Request, Restic};
 use super::saver::{Attempt, Member, Saver};
 use super::sources::{self, Source};
 use super::tree::Tree;
-use super::{aside, users};
+use super::{aside, memory, users};
 use base::logging::reason;
 use config::Config;
 use mesh::NodeId;
@@ -71,8 +70,7 @@ struct Unusable;
 /// Makes a backup, and records its result. Fails if a source is not saved, or if the check of the repository has
 /// failed.
 pub(crate) fn run(paths: &Paths, config: &Config, settings: &Settings, lock: &Lock) -> base::Result<()> {
-    // When memory runs out, the kernel kills the backup rather than a pod. The backup also works without this.
-    drop(fs::write("/proc/self/oom_score_adj", "1000"));
+    memory::yield_to_pods();
 
     let mut state = settings.state(paths);
     let was_last_run_killed = state.is_unfinished;
@@ -192,6 +190,7 @@ impl<'a> Run<'a> {
             let may_forget = backup::ignored_settings(self.paths).is_empty();
             let retention = may_forget.then_some(self.settings.backup.retention);
             let housekeeping = Housekeeping {
+                paths: self.paths,
                 restic: &self.restic,
                 lock: self.lock,
                 retention,

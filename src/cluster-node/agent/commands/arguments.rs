@@ -12,7 +12,7 @@ use base::suggest::nearest;
 use cli::help::{self, ExitCodes, Shell};
 use cli::{Invocation, lossy_text, seconds_or};
 use node::{Failure, Paths};
-use upkeep::backup::at::At;
+use upkeep::backup::at::When;
 use upkeep::settings::change::CONFIRM_TIMEOUT_SECONDS;
 use upkeep::upgrade::trial::DEFAULT_TRIAL_TIMEOUT;
 
@@ -196,26 +196,15 @@ pub(super) enum Command {
     ///
     /// `backup.to` and `backup.password` turn nightly backups on. `now` makes one at once, and exits with 1 if a source
     /// was not saved, or if the check of the repository has failed. `list` asks the repository, and `status` does not.
+    /// With a source, `list` shows the files of the backup that `restore --volume` would take.
     /// `restic` runs restic with the given arguments on this node's repository.
-    Backup {
-        /// What to do.
-        #[arg(default_value = "status")]
-        action: BackupAction,
-        /// For `restic`, such as `snapshots`.
-        #[arg(trailing_var_arg = true, value_name = "ARGUMENT")]
-        arguments: Vec<OsString>,
-        /// List the backups of this node: a name, an id, or NAME/ID.
-        #[arg(long, value_name = "NODE")]
-        from: Option<String>,
-        /// As JSON, for `list` and `status`.
-        #[arg(long)]
-        json: bool,
-    },
-    /// Restore a lost node on this one, or one volume or disk, from the backups.
+    Backup(BackupArgs),
+    /// Restore a lost node on this one, or a volume, a directory or a file, from the backups.
     ///
     /// With NAME, this new node gets the name, the settings and the files of that node before k3s starts, and removes
     /// the lost node from the cluster. A machine reboots. No existing file is replaced. Until k3s starts, a second
-    /// command replaces the first. With --volume, the present files are set aside, and no pod may use them meanwhile.
+    /// command replaces the first. With --volume, only what differs is downloaded. The present files are set aside, and
+    /// no pod may use them meanwhile. A file or directory comes from the last backup that has it.
     /// Both name the backups that they take, and later ones. If several nodes had the name, they list these, and --from
     /// chooses one.
     Restore(RestoreArgs),
@@ -474,22 +463,65 @@ pub(super) enum BackupAction {
     Scheduled,
 }
 
-/// Parses the value of `--volume`.
-fn source(text: &str) -> Result<String, &'static str> {
-    let is_name = |name: &str| !name.is_empty() && !name.contains(['/', '_']);
-    let is_claim = text.split_once('/').is_some_and(|(namespace, claim)| is_name(namespace) && is_name(claim));
+#[derive(Debug, Args)]
+pub(super) struct BackupArgs {
+    /// What to do.
+    #[arg(default_value = "status")]
+    pub action: BackupAction,
+    /// For `list`, a source such as default/photos, or a directory in it. For `restic`, its arguments.
+    #[arg(value_name = "ARGUMENT")]
+    pub arguments: Vec<OsString>,
+    /// List the backups of this node: a name, an id, or NAME/ID.
+    #[arg(long, value_name = "NODE")]
+    pub from: Option<String>,
+    /// List the files of this backup, as for `restore`.
+    #[arg(long, value_name = "WHEN", value_parser = at, requires = "arguments")]
+    pub at: Option<When>,
+    /// As JSON, for `list` and `status`.
+    #[arg(long)]
+    pub json: bool,
+}
 
-    let path = text.trim_end_matches('/');
-    let is_path = path.starts_with('/') && !path.split('/').any(|part| part == "..");
-    if !is_claim && !is_path {
-        return Err("NAMESPACE/CLAIM, such as default/photos, or a whole path");
+impl BackupArgs {
+    /// The source whose files are to be listed. Fails for arguments that the action does not take.
+    pub(super) fn source(&self) -> base::Result<Option<String>> {
+        match (self.action, self.arguments.as_slice()) {
+            (BackupAction::Restic, _) | (_, []) => Ok(None),
+            (BackupAction::List, [name]) => {
+                let name = name.to_string_lossy();
+                Ok(Some(source(&name).map_err(|form| format!("backup list takes {form}, not '{name}'"))?))
+            }
+            _ => Err("one argument too many after backup".into()),
+        }
     }
-    Ok(path.to_owned())
+}
+
+/// Ends the options after `backup restic`, since restic has a `--json` too.
+fn shield_restic(arguments: &mut Vec<OsString>) {
+    if command_name(arguments) == "backup"
+        && let Some(start) = arguments.windows(2).position(|pair| pair == ["backup", "restic"])
+        && arguments.get(start + 2).is_some_and(|word| word != "--")
+    {
+        arguments.insert(start + 2, "--".into());
+    }
+}
+
+/// Parses a source, or a path within one.
+fn source(text: &str) -> Result<String, &'static str> {
+    let parts = Vec::from_iter(text.split('/').filter(|part| !part.is_empty() && *part != "."));
+    let is_path = text.starts_with('/') && !parts.is_empty();
+    let is_claim = matches!(parts[..], [namespace, claim, ..] if !namespace.contains('_') && !claim.contains('_'));
+
+    if parts.contains(&"..") || text.starts_with('.') || (!is_path && !is_claim) {
+        return Err("NAMESPACE/CLAIM[/PATH], such as default/photos, or a whole path");
+    }
+    Ok(format!("{}{}", if is_path { "/" } else { "" }, parts.join("/")))
 }
 
 /// Parses the value of `--at`.
-fn at(text: &str) -> Result<At, &'static str> {
-    At::parse(text).ok_or("a date or a time in UTC, such as 2026-03-01 or 2026-03-01T14:30, or an ID of 'backup list'")
+fn at(text: &str) -> Result<When, &'static str> {
+    When::parse(text)
+        .ok_or("yesterday, a date or a time in UTC, such as 2026-03-01 or 2026-03-01T14:30, or an ID of 'backup list'")
 }
 
 fn node_name(text: &str) -> Result<String, String> {
@@ -522,19 +554,24 @@ pub(super) struct RestoreArgs {
     #[arg(long, requires = "name", conflicts_with_all = ["volume", "cancel"])]
     pub new_cluster: bool,
     /// Restore only this source of `backup list`: a claim as NAMESPACE/CLAIM, or a path such as /mnt/media.
+    /// For one file or directory, append its path, as in default/photos/2026/a.jpg or /data/wiki.
     #[arg(long, value_name = "SOURCE", conflicts_with = "name", value_parser = source)]
     pub volume: Option<String>,
     /// Take the backups of this node: a name, an id, or NAME/ID. Beside the operand NAME, it is an id.
     #[arg(long, value_name = "NODE")]
     pub from: Option<String>,
-    /// Take no backup after this date or time in UTC, such as 2026-03-01 or 2026-03-01T14:30. With an ID of
-    /// `backup list`, take that backup.
+    /// Take no backup after this date or time in UTC, such as 2026-03-01 or 2026-03-01T14:30, or after
+    /// `yesterday` in this node's time zone. With an ID of `backup list`, take that backup.
     #[arg(long, value_name = "WHEN", value_parser = at)]
-    pub at: Option<At>,
+    pub at: Option<When>,
+    /// Put the files into this directory, and leave the present ones alone.
+    #[arg(long, value_name = "DIR", requires = "volume", conflicts_with_all = ["name", "cancel"], value_hint = ValueHint::DirPath)]
+    pub to: Option<PathBuf>,
     /// Give up the files that the restore of a node has not brought yet. The rest of that restore goes on.
     #[arg(long, conflicts_with_all = ["name", "volume", "from", "at"])]
     pub cancel: bool,
-    /// Do not ask. Without a terminal, no node is restored unless this is given.
+    /// Do not ask. Without a terminal, no node is restored, and no other node's files displace this one's,
+    /// unless this is given.
     #[arg(long)]
     pub yes: bool,
 }
@@ -658,10 +695,12 @@ pub(super) const EXIT_CODES: ExitCodes = &[
 ];
 
 /// Parses the `arguments` after the program's name. The error says what is wrong with them.
-pub(super) fn parse(arguments: Vec<OsString>) -> base::Result<Invocation<CommandLine>> {
+pub(super) fn parse(mut arguments: Vec<OsString>) -> base::Result<Invocation<CommandLine>> {
+    shield_restic(&mut arguments);
     let of_units = Vec::from_iter(OF_UNITS.iter().map(|(name, _)| *name));
     let invocation = cli::parse_without_suggesting::<CommandLine>(arguments, &of_units)?;
     match &invocation {
+        Invocation::Run(CommandLine { command: Command::Backup(backup), .. }) => backup.source().map(|_| ())?,
         Invocation::Run(CommandLine { command: Command::Etcd(etcd), .. }) => etcd.validate()?,
         Invocation::Run(CommandLine { command: Command::Guest(guest), .. }) => guest.validate()?,
         Invocation::Run(CommandLine { command: Command::Keys(keys), .. }) => keys.validate()?,

@@ -1,14 +1,13 @@
 //! `node-agent backup`.
 
-use std::ffi::OsString;
-
 use serde_json::json;
 
-use super::arguments::BackupAction as Action;
+use super::arguments::{BackupAction as Action, BackupArgs};
 use super::remove;
 use crate::backup::coverage::Coverage;
 use crate::backup::repository::{ID_CHARS, Repository};
 use crate::backup::restic::Restic;
+use crate::backup::selection::Selector;
 use crate::backup::{Lock, described, frozen, host_paths, node_restore, run, sources, task};
 use base::UnixTime;
 use base::text::printable;
@@ -16,29 +15,28 @@ use config::Config;
 use mesh::NodeId;
 use node::state::backup::{self, PROGRESS, Settings};
 use node::state::node_restore::{FILE as RESTORE, unfinished};
+use node::state::time_zone;
 use node::{Failure, Host, Paths, clock, print_json, print_text};
 use render::columns::table;
 use render::size;
-use upkeep::backup::at::ID_DIGITS;
+use upkeep::backup::at::{At, ID_DIGITS, When};
 use upkeep::backup::copy::Snapshot;
+use upkeep::backup::listing::{Entry, EntryKind};
 use upkeep::backup::{date, volume};
 
-pub(super) fn command(
-    host: &Host,
-    action: Action,
-    arguments: &[OsString],
-    from: Option<&str>,
-    json: bool,
-) -> Result<(), Failure> {
+pub(super) fn command(host: &Host, args: &BackupArgs) -> Result<(), Failure> {
+    let BackupArgs { action, json, .. } = *args;
+    let from = args.from.as_deref();
     let paths = &host.paths;
     let config = host.config()?;
     let verb = if action == Action::List { "list the backups" } else { "back up" };
     let failed = |cause: base::Error| failure(verb, &cause);
 
+    if let Some(name) = args.source().map_err(|mistake| Failure::usage(mistake.to_string()))? {
+        return list_files(paths, config, &name, args).map_err(|cause| failure(&format!("list {name}"), &cause));
+    }
+
     match action {
-        _ if action != Action::Restic && !arguments.is_empty() => {
-            Err(Failure::usage("unable to use further arguments: only 'restic' takes any; leave them out".to_owned()))
-        }
         Action::List => {
             let all = snapshots(paths, config, from).map_err(failed)?;
             if json { print_json(&json!({"version": 1, "backups": all})) } else { print_text(&listed(&all)) }
@@ -55,7 +53,7 @@ pub(super) fn command(
         Action::Restic => {
             let failed = |cause: base::Error| failure("run restic", &cause);
             let settings = required(Settings::of(paths, config)).map_err(failed)?;
-            Err(failed(Restic::new(paths, &settings, None).map_err(failed)?.exec(arguments).into()))
+            Err(failed(Restic::new(paths, &settings, None).map_err(failed)?.exec(&args.arguments).into()))
         }
         Action::Scheduled if unfinished(paths).is_none() && config.backup() == Ok(None) => Ok(()),
         Action::Scheduled if unfinished(paths).is_some() => {
@@ -85,6 +83,61 @@ pub(super) fn failure(verb: &str, cause: &base::Error) -> Failure {
 pub(super) fn required(settings: base::Result<Option<Settings>>) -> base::Result<Settings> {
     let off = "backups are off; set backup.to and backup.password, or wait until a new cluster.yaml is applied here";
     settings?.ok_or_else(|| off.into())
+}
+
+/// The meaning of `--at` on this node.
+pub(super) fn at(paths: &Paths, when: Option<&When>) -> At {
+    when.map_or(At::Latest, |when| when.at(clock::unix_time(), &time_zone::local(paths)))
+}
+
+/// Prints the files at and below `name`, each by the name that restores it. A backup may have millions, so each is
+/// printed as it comes.
+fn list_files(paths: &Paths, config: &Config, name: &str, args: &BackupArgs) -> base::Result<()> {
+    let repository = Repository::open(paths, required(Settings::of(paths, config))?, args.from.as_deref(), None)?;
+    let restic = Restic::new(paths, &repository.settings, None)?;
+    let selector = Selector::new(paths, config, &repository)?;
+    let selection = selector.select(&restic, name, &at(paths, args.at.as_ref()))?;
+    let snapshot = selection.snapshot;
+    let top = name.strip_suffix(&selection.inner).unwrap_or(name).trim_end_matches('/');
+
+    let mut printed = if args.json {
+        print_text(&format!("{{\"version\": 1, \"backup\": {}, \"files\": [", json!(snapshot)))
+    } else {
+        let heading = file_row("MODIFIED (UTC)", "SIZE", "NAME");
+        print_text(&format!("{} (ID {:.ID_DIGITS$})\n{heading}", snapshot.described(), snapshot.id))
+    };
+    let mut separator = "";
+    let listed = restic.list(snapshot, &selection.inner, &mut |entry| {
+        let name = format!("{top}/{}", entry.path);
+        let text =
+            if args.json { format!("{separator}\n{}", file_json(&name, &entry)) } else { file_line(&name, &entry) };
+        separator = ",";
+        if printed.is_ok() {
+            printed = print_text(&text);
+        }
+    });
+
+    printed?;
+    listed?;
+    if args.json {
+        print_text("\n]}\n")?;
+    }
+    Ok(())
+}
+
+fn file_json(name: &str, entry: &Entry) -> serde_json::Value {
+    json!({"name": name, "type": entry.kind, "bytes": entry.bytes, "modified": entry.modified.map(|it| it.time.secs())})
+}
+
+fn file_line(name: &str, entry: &Entry) -> String {
+    let time = entry.modified.map_or_else(|| "-".to_owned(), |it| date::format(it.time));
+    let size = if entry.kind == EntryKind::File { size::format(entry.bytes) } else { "-".to_owned() };
+    let slash = if entry.kind == EntryKind::Directory { "/" } else { "" };
+    file_row(&time, &size, &format!("{}{slash}", printable(name)))
+}
+
+fn file_row(time: &str, size: &str, name: &str) -> String {
+    format!("{time:19}  {size:>6}  {name}\n")
 }
 
 fn snapshots(paths: &Paths, config: &Config, from: Option<&str>) -> base::Result<Vec<Snapshot>> {
@@ -138,12 +191,13 @@ fn status(paths: &Paths, config: &Config, json: bool) -> Result<(), Failure> {
     let restore = RESTORE.intact(paths);
 
     if json {
-        let [succeeded, checked, due] = [state.succeeded, state.checked, due].map(|time| time.map(UnixTime::secs));
+        let [succeeded, checked, proved, due] =
+            [state.succeeded, state.checked, state.proved, due].map(|time| time.map(UnixTime::secs));
         let restore = restore.map(|it| json!({"name": it.name, "stage": it.stage, "sources": it.items}));
         return print_json(&json!({
             "version": 1, "repository": state.repository, "succeeded": succeeded, "checked": checked,
-            "due": due, "progress": progress, "sources": source_names, "left_out": left_out, "ssh_key": ssh_key,
-            "excluded": excluded, "caches": caches, "restore": restore, "findings": findings,
+            "proved": proved, "due": due, "progress": progress, "sources": source_names, "left_out": left_out,
+            "ssh_key": ssh_key, "excluded": excluded, "caches": caches, "restore": restore, "findings": findings,
         }));
     }
 
@@ -152,6 +206,7 @@ fn status(paths: &Paths, config: &Config, json: bool) -> Result<(), Failure> {
         ("repository", state.repository),
         ("last backup", when(state.succeeded)),
         ("last check", when(state.checked)),
+        ("last proof", when(state.proved)),
         match progress {
             Some(progress) => ("running", described(&progress)),
             None => ("next backup", when(due)),

@@ -106,9 +106,7 @@ pub fn run(words: Vec<OsString>, build: &str) -> Result<(), Failure> {
         Command::Nodes { watch: true, json } => nodes::watch(paths, json),
         Command::Nodes { watch: false, json } => nodes::show(paths, json),
         Command::Alerts { action, id } => alerts::command(host, action, id.as_deref()),
-        Command::Backup { action, arguments, from, json } => {
-            backup::command(host, action, &arguments, from.as_deref(), json)
-        }
+        Command::Backup(args) => backup::command(host, &args),
         Command::Restore(args) => restore::command(host, &args),
         Command::Metrics => metrics::print(host),
         Command::Support { file, all_logs } => support::write(host, file.as_deref(), all_logs),

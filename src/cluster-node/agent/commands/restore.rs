@@ -1,7 +1,7 @@
 //! `node-agent restore`.
 
 use super::arguments::RestoreArgs;
-use super::backup::{failure, required};
+use super::backup::{at, failure, required};
 use crate::backup::restore_request::{self, RestoreRequest};
 use crate::backup::{cancel, volume_restore};
 use node::state::backup::Settings;
@@ -18,10 +18,10 @@ pub(super) fn command(host: &Host, args: &RestoreArgs) -> Result<(), Failure> {
     let config = host.config()?;
     let settings = required(Settings::of(paths, config)).map_err(failed)?;
     let from = args.from.as_deref();
-    let at = &args.at.clone().unwrap_or_default();
+    let at = &at(paths, args.at.as_ref());
 
     if args.volume.is_some() {
-        let request = volume_restore::Request { source: name, from, at };
+        let request = volume_restore::Request { name, from, at, to: args.to.as_deref(), is_confirmed: args.yes };
         return print_text(&volume_restore::volume(paths, config, settings, &request).map_err(failed)?);
     }
     let request = RestoreRequest { name, from, is_new_cluster: args.new_cluster, at, is_confirmed: args.yes };

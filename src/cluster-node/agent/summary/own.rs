@@ -97,7 +97,7 @@ fn uptime() -> u64 {
 }
 
 /// The memory of the container if its cgroup v2 has a limit, otherwise that of the host.
-fn memory() -> Option<Usage> {
+pub(crate) fn memory() -> Option<Usage> {
     let info = read("/proc/meminfo");
     // The file has KiB, which the shifts convert to bytes.
     let total = number_after(&info, "MemTotal:")? << 10;

@@ -242,7 +242,9 @@ pub fn findings(paths: &Paths, config: Option<&Config>) -> Vec<Finding> {
             // The lock is tested before and after the state is read, since a run may begin or end meanwhile.
             let was_running = is_running(paths);
             let mut state = settings.state(paths);
-            state.omissions.downloads.retain(|stage| paths.resolve(Path::new(stage)).exists());
+            for left in [&mut state.omissions.downloads, &mut state.omissions.set_aside] {
+                left.retain(|path| paths.resolve(Path::new(path)).symlink_metadata().is_ok());
+            }
             let mut all =
                 state.findings(&settings.timetable(paths), clock::unix_time(), was_running || is_running(paths));
 

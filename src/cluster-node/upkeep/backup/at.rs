@@ -3,10 +3,32 @@
 use super::copy::Snapshot;
 use super::date;
 use super::line::Moment;
+use crate::zone::Zone;
 use base::UnixTime;
 
 /// The number of digits of a snapshot's id that `backup list` shows, and that `--at` needs.
 pub const ID_DIGITS: usize = 8;
+
+/// `--at` as it was typed.
+#[derive(Clone, Debug)]
+pub enum When {
+    Yesterday,
+    Fixed(At),
+}
+
+impl When {
+    pub fn parse(text: &str) -> Option<When> {
+        if text.eq_ignore_ascii_case("yesterday") { Some(When::Yesterday) } else { At::parse(text).map(When::Fixed) }
+    }
+
+    /// Its meaning on a node with this time zone.
+    pub fn at(&self, now: UnixTime, zone: &Zone) -> At {
+        match self {
+            When::Yesterday => At::Time(date::end_of_yesterday(now, zone)),
+            When::Fixed(at) => at.clone(),
+        }
+    }
+}
 
 /// Which backup a restore takes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -21,7 +43,7 @@ pub enum At {
 }
 
 impl At {
-    pub fn parse(text: &str) -> Option<At> {
+    fn parse(text: &str) -> Option<At> {
         if text.len() >= ID_DIGITS && text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
             return Some(At::Id(text.to_ascii_lowercase()));
         }
@@ -68,7 +90,7 @@ mod tests {
         assert_eq!(At::parse("62B063bd"), Some(At::Id("62b063bd".to_owned())));
         assert_eq!(At::parse("1970-01-01"), Some(At::Time(UnixTime::from_secs(86_399))));
         assert_eq!(At::parse("62b063b"), None);
-        assert_eq!(At::parse("yesterday"), None);
+        assert_eq!(At::parse("Monday"), None);
     }
 
     #[test]

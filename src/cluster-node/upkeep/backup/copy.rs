@@ -68,6 +68,12 @@ impl Snapshot {
         self.kind != Kind::Empty || self.bytes > 0
     }
 
+    /// This snapshot with the size of some of its files.
+    #[must_use]
+    pub fn of_size(&self, bytes: u64) -> Snapshot {
+        Snapshot { bytes, disk_bytes: Some(bytes.min(self.disk_bytes.unwrap_or(bytes))), ..self.clone() }
+    }
+
     /// Its kind and its time, as in `the live backup of 2026-03-01T02:00:00 UTC`.
     pub fn described(&self) -> String {
         let unchanged = self.unchanged_until.map(|time| format!(" (unchanged until {})", date::format(time)));

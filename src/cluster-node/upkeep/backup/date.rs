@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use tz::UtcDateTime;
 
+use crate::zone::Zone;
 use base::UnixTime;
 use base::text::number;
 use k3s_policy::renewal::certificates::parse_api_time;
@@ -51,6 +52,37 @@ pub fn parse_stamp(text: &str) -> Option<UnixTime> {
     }
 }
 
+/// The time of a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FileTime {
+    pub time: UnixTime,
+    nanos: u32,
+}
+
+impl FileTime {
+    /// Parses RFC 3339.
+    pub fn parse(text: &str) -> Option<FileTime> {
+        let fraction = text.get(19..)?.strip_prefix('.').unwrap_or_default();
+        let digits = fraction.chars().take_while(char::is_ascii_digit).chain(std::iter::repeat('0')).take(9);
+        Some(FileTime { time: parse_stamp(text)?, nanos: String::from_iter(digits).parse().ok()? })
+    }
+
+    /// Whether it equals this time of stat(2).
+    pub fn is(self, secs: i64, nanos: i64) -> bool {
+        u64::try_from(secs) == Ok(self.time.secs()) && nanos == i64::from(self.nanos)
+    }
+}
+
+/// The last second of the day before that of `now`, in `zone`.
+pub fn end_of_yesterday(now: UnixTime, zone: &Zone) -> UnixTime {
+    let local = |time: UnixTime| time.secs().saturating_add_signed(zone.offset(time).into());
+    let midnight = local(now) / DAY_SECS * DAY_SECS;
+
+    // The offset may have changed since midnight.
+    let utc = |near: UnixTime| midnight.saturating_add_signed((-zone.offset(near)).into()).saturating_sub(1);
+    UnixTime::from_secs(utc(UnixTime::from_secs(utc(now))))
+}
+
 /// The size in seconds of the offset `+HH:MM` or `-HH:MM`, without its sign.
 fn offset_secs(zone: &str) -> Option<u64> {
     let hours = number::<u64>(zone.get(1..3)?)?;
@@ -64,7 +96,20 @@ fn parse(text: &str) -> Option<UnixTime> {
 
 #[cfg(test)]
 mod tests {
-    use super::{UnixTime, format, parse_end, parse_stamp};
+    use super::{FileTime, UnixTime, Zone, end_of_yesterday, format, parse_end, parse_stamp};
+
+    #[test]
+    fn yesterday_ends_at_the_local_midnight() {
+        let now = parse_end("2026-03-02T01:00").unwrap();
+        let ends = [0, 2, -5].map(|hours| format(end_of_yesterday(now, &Zone::fixed(hours * 3600))));
+        assert_eq!(ends, ["2026-03-01T23:59:59", "2026-03-01T21:59:59", "2026-03-01T04:59:59"]);
+    }
+
+    #[test]
+    fn the_time_of_a_file_has_nanoseconds() {
+        assert!(FileTime::parse("1970-01-01T00:00:07.05Z").unwrap().is(7, 50_000_000));
+        assert!(FileTime::parse("1970-01-01T01:00:07+01:00").unwrap().is(7, 0));
+    }
 
     #[test]
     fn a_date_stands_for_its_end_and_an_impossible_one_is_refused() {

@@ -288,7 +288,7 @@ impl<'a> Line<'a> {
     }
 
     /// The last snapshot with data of each source.
-    fn last_copies(&self) -> BTreeMap<&'a str, &'a Snapshot> {
+    pub fn last_copies(&self) -> BTreeMap<&'a str, &'a Snapshot> {
         self.snapshots.iter().filter(|it| it.kind.has_data()).map(|it| (it.source.as_str(), *it)).collect()
     }
 
@@ -330,6 +330,12 @@ impl<'a> Line<'a> {
         later.retain(|it| it.has_files() && !is_rejected(it));
         later.sort_by_key(|it| it.time);
         later
+    }
+
+    /// The snapshots before `chosen`, the last one first. If no record names `chosen`, these are all of the line.
+    pub fn earlier_copies(&self, chosen: &Snapshot) -> impl Iterator<Item = &'a Snapshot> {
+        let end = self.snapshots.iter().position(|it| it.id == chosen.id).unwrap_or(self.snapshots.len());
+        self.snapshots.iter().take(end).rev().copied()
     }
 
     fn described(&self, own_id: &str) -> String {

@@ -1,11 +1,11 @@
-//! Parses `restic snapshots --json`.
+//! Parses `restic snapshots --json` and `restic ls --json`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use super::copy::{self, Kind, SETTINGS, Snapshot};
-use super::date;
+use super::date::{self, FileTime};
 use super::record::{FORMAT_TAG, NODE_TAG, Record};
 
 #[derive(Deserialize)]
@@ -66,6 +66,61 @@ fn snapshot(listed: Listed) -> Option<Snapshot> {
         path,
         ..Snapshot::default()
     })
+}
+
+/// A file or directory of a snapshot.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Entry {
+    /// Its path within the source.
+    pub path: String,
+    pub kind: EntryKind,
+    /// The size of a regular file.
+    pub bytes: u64,
+    /// Its mtime; `None` before 1970.
+    pub modified: Option<FileTime>,
+    /// Its ctime.
+    pub changed: Option<FileTime>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum EntryKind {
+    File,
+    #[serde(alias = "dir")]
+    Directory,
+    Symlink,
+    #[default]
+    #[serde(other)]
+    Other,
+}
+
+#[derive(Deserialize)]
+struct Node {
+    path: String,
+    #[serde(rename = "type")]
+    kind: EntryKind,
+    size: Option<u64>,
+    mtime: Option<String>,
+    ctime: Option<String>,
+}
+
+impl Entry {
+    /// Parses a line of `restic ls`; `None` if it is about something else.
+    pub fn parse(line: &str) -> Option<Entry> {
+        let node: Node = serde_json::from_str(line).ok()?;
+        Some(Entry {
+            path: node.path.strip_prefix('/')?.to_owned(),
+            kind: node.kind,
+            bytes: node.size.unwrap_or(0),
+            modified: node.mtime.as_deref().and_then(FileTime::parse),
+            changed: node.ctime.as_deref().and_then(FileTime::parse),
+        })
+    }
+
+    /// False if restic may have replaced bytes of the path that are no UTF-8.
+    pub fn has_exact_path(&self) -> bool {
+        !self.path.contains(char::REPLACEMENT_CHARACTER)
+    }
 }
 
 #[cfg(test)]

@@ -13,8 +13,10 @@ pub mod line;
 pub mod listing;
 pub mod lock;
 pub mod node_restore;
+pub mod part;
 pub mod record;
 pub mod retention;
+pub mod sample;
 pub mod state;
 #[cfg(test)]
 mod story;

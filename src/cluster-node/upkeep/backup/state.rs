@@ -88,6 +88,13 @@ pub struct State {
     pub checks: u32,
     /// Why the last check has failed.
     pub check_failure: Option<String>,
+    /// When a sample was last restored and compared.
+    #[serde(with = "base::time::seconds")]
+    pub proved: Option<UnixTime>,
+    /// The number of samples that have passed.
+    pub proofs: u32,
+    /// Why the last sample has failed.
+    pub proof_failure: Option<String>,
     /// Whether snapshots were forgotten since the last prune.
     pub has_garbage: bool,
     /// Why expired snapshots are not forgotten.
@@ -165,6 +172,8 @@ pub struct Omissions {
     pub beside_the_backups: Vec<String>,
     /// The directories with the downloads of restores that have not ended.
     pub downloads: Vec<String>,
+    /// The files that restores have replaced, and those that came from a damaged backup.
+    pub set_aside: Vec<String>,
     /// The directories that have a `CACHEDIR.TAG`.
     pub caches: Vec<String>,
 }
@@ -197,8 +206,14 @@ impl Omissions {
 
         if !self.downloads.is_empty() {
             let text = format!("a restore has not ended, and its files take room in {}", listed(&self.downloads));
-            let remedy = "'node-agent restore --volume' goes on if --at has the name of that directory; or remove it";
+            let remedy = "repeat 'node-agent restore --volume', which takes them over; or remove that directory";
             all.push(event("downloads", &self.downloads, text, remedy));
+        }
+
+        if !self.set_aside.is_empty() {
+            let text = format!("a restore has set files aside, which take room in {}", listed(&self.set_aside));
+            let remedy = "no backup has them there; take what you still need, and remove the rest";
+            all.push(event("set-aside", &self.set_aside, text, remedy));
         }
         all
     }
@@ -352,6 +367,20 @@ impl State {
         self.check_failure = result.err().map(|cause| cause.to_string());
     }
 
+    /// Whether a sample is to be restored. One that has failed is repeated. A damaged repository has its own finding.
+    pub fn is_proof_due(&self, now: UnixTime) -> bool {
+        let is_recent = self.proved.is_some_and(|proved| (proved..proved + CHECK_INTERVAL).contains(&now));
+        self.check_failure.is_none() && (!is_recent || self.proof_failure.is_some())
+    }
+
+    pub fn end_proof(&mut self, now: UnixTime, result: base::Result<()>) {
+        if result.is_ok() {
+            self.proved = Some(now);
+            self.proofs = self.proofs.wrapping_add(1);
+        }
+        self.proof_failure = result.err().map(|cause| cause.to_string());
+    }
+
     /// The findings of a node on which backups are configured. They are never errors: the node does its job without
     /// backups.
     pub fn findings(&self, timetable: &Timetable, now: UnixTime, is_running: bool) -> Vec<Finding> {
@@ -373,6 +402,11 @@ impl State {
 
         if let Some(cause) = &self.check_failure {
             all.push(warning("check", format!("the check of the backups has failed: {cause}"), REPAIR));
+        }
+
+        if let Some(cause) = &self.proof_failure {
+            let remedy = "see 'The weekly proof' in the manual; it is repeated after each backup";
+            all.push(warning("proof", format!("the restore of a sample has failed: {cause}"), remedy));
         }
 
         if let Some(setback) = self.forget_failure.iter().chain(&self.prune_failure).find(|it| it.is_lasting()) {
@@ -563,6 +597,17 @@ mod tests {
         let seen = keys_after(1);
         assert!(seen.is_empty(), "{seen:?}");
         assert_eq!(keys_after(2), ["retention"]);
+    }
+
+    #[test]
+    fn the_weekly_proof_repeats_a_failed_sample() {
+        let mut state = succeeded();
+        state.end_proof(NIGHT, Ok(()));
+        assert_eq!([6, 7].map(|days| state.is_proof_due(NIGHT + DAY * days)), [false, true]);
+
+        state.end_proof(NIGHT, Err("differs".into()));
+        assert!(state.is_proof_due(NIGHT));
+        assert_eq!(keys(&state, &nightly(), NIGHT, false), ["proof"]);
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Copies one entry of a directory, with all that restic saves of it.
 
 use std::fs::{self, File, Metadata, Permissions};
-use std::io::{self, Read, Seek, SeekFrom};
+use std::io;
 use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, lchown, symlink};
 use std::path::{Path, PathBuf};
@@ -11,14 +11,10 @@ use nix::errno::Errno;
 use nix::fcntl::{AT_FDCWD, OFlag, OpenHow, ResolveFlag, openat2, readlinkat};
 use nix::sys::stat::{Mode, SFlag, UtimensatFlags, mknod, utimensat};
 use nix::sys::time::TimeSpec;
-use nix::unistd::{Whence, lseek};
 
-use crate::backup::pause;
+use crate::backup::{pause, sparse};
 use base::UnixTime;
 use sys::file::xattr;
-
-/// The deadline is checked after each piece of this size.
-const PIECE_BYTES: u64 = 16 << 20;
 
 pub(super) fn changed_at(entry: &Metadata) -> UnixTime {
     UnixTime::from_secs(entry.ctime().try_into().unwrap_or(0))
@@ -52,7 +48,8 @@ pub(super) fn copy(handle: &File, listed: &Metadata, to: &Path, deadline: Instan
     if listed.is_dir() {
         fs::create_dir(to)?;
     } else if listed.is_file() {
-        copy_data(&File::open(path_of(handle))?, &File::create_new(to)?, listed.size(), deadline)?;
+        let is_in_time = || if Instant::now() < deadline { Ok(()) } else { Err(pause::too_long()) };
+        sparse::copy(&File::open(path_of(handle))?, &File::create_new(to)?, listed.size(), &is_in_time)?;
     } else if listed.is_symlink() {
         symlink(readlinkat(handle, "")?, to)?;
     } else {
@@ -81,29 +78,4 @@ fn copy_attributes(from: &File, to: &File) -> io::Result<()> {
         xattr::copy(from, to, &name)?;
     }
     Ok(())
-}
-
-/// Copies the first `size` bytes, and keeps the holes. On XFS and btrfs, the two files then share their blocks.
-fn copy_data(mut from: &File, mut to: &File, size: u64, deadline: Instant) -> io::Result<()> {
-    let mut offset = 0;
-    while let Some(start) = seek(from, offset, Whence::SeekData)?.filter(|start| *start < size) {
-        if Instant::now() >= deadline {
-            return Err(pause::too_long());
-        }
-
-        let hole = seek(from, start, Whence::SeekHole)?.unwrap_or(size);
-        offset = hole.clamp(start + 1, size.min(start + PIECE_BYTES));
-        from.seek(SeekFrom::Start(start))?;
-        to.seek(SeekFrom::Start(start))?;
-        io::copy(&mut from.take(offset - start), &mut to)?;
-    }
-    to.set_len(size)
-}
-
-/// `None` at the end of the file.
-fn seek(file: &File, offset: u64, whence: Whence) -> io::Result<Option<u64>> {
-    match lseek(file, offset.cast_signed(), whence) {
-        Err(Errno::ENXIO) => Ok(None),
-        found => Ok(Some(found?.cast_unsigned())),
-    }
 }

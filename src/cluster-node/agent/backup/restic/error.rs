@@ -29,6 +29,7 @@ pub(crate) enum Error {
     /// restic's cache has failed, for example on a full disk. The cache is removed, and the next commands run without
     /// one.
     Cache,
+    Killed,
     /// restic has done a part of its work.
     Incomplete(String),
     Failed(String),
@@ -67,6 +68,7 @@ impl fmt::Display for Error {
             Error::FullServer => write!(out, "the server of backup.to is full"),
             Error::FullDisk => write!(out, "the disk to which restic writes is full"),
             Error::Cache => write!(out, "the cache of restic cannot be used"),
+            Error::Killed => write!(out, "restic was killed, perhaps for lack of memory"),
             Error::Incomplete(cause) | Error::Failed(cause) => write!(out, "{cause}"),
         }
     }

@@ -2,6 +2,7 @@
 
 mod error;
 mod locks;
+mod paths;
 mod process;
 mod ssh_client;
 mod stderr;
@@ -18,6 +19,7 @@ use log::warn;
 use serde::Deserialize;
 
 use super::lock::Lock;
+use super::memory;
 use super::placement::OF_RESTORES;
 use base::UnixTime;
 use base::logging::reason;
@@ -270,21 +272,36 @@ impl<'a> Restic<'a> {
         Ok(serde_json::from_str::<Report>(&stats).unwrap_or_default().total_uncompressed_size)
     }
 
-    /// Fetches the snapshot's directory into `target`, and reads its files back. Files that an earlier attempt has left
-    /// there are not fetched again.
-    pub(super) fn restore(&self, snapshot: &Snapshot, target: &Path, progress: &mut dyn FnMut(u64)) -> Restored {
-        let parent = snapshot.path.rsplit_once('/').map_or("", |(parent, _)| parent);
+    /// Fetches the snapshot's directory into `target`, or only the paths `inner` of it, and reads its files back. Of a
+    /// file that is there already, only the chunks that differ are fetched.
+    pub(super) fn restore(
+        &self,
+        snapshot: &Snapshot,
+        inner: &[&str],
+        target: &Path,
+        progress: &mut dyn FnMut(u64),
+    ) -> Restored {
+        let (parent, directory) = snapshot.path.rsplit_once('/').unwrap_or_default();
         let source = format!("{}:{parent}", snapshot.id);
-        let option = format!("--target={}", target.display());
+        let mut options = vec![format!("--target={}", target.display())];
+        options.extend(inner.iter().map(|path| paths::include(directory, path)));
+
         // With --delete, restic would empty each directory whose listing it cannot load.
-        let arguments = ["restore", "--no-lock", "--sparse", "--verify", &option, &source];
+        let mut arguments = vec!["restore", "--no-lock", "--sparse", "--verify", &source];
+        arguments.extend(options.iter().map(String::as_str));
 
         let mut last_report = Report::default();
-        let mut on_line = |line: String| follow_restore(&line, &mut last_report, progress);
-        let finished = self.start(&arguments).and_then(|child| self.finish(child, Timeout::None, &mut on_line));
+        let finished = self.start(&arguments).and_then(|child| {
+            let pid = child.id();
+            // restic reports its progress each second.
+            self.finish(child, Timeout::None, &mut |line| {
+                memory::kill_if_short(pid);
+                follow_restore(&line, &mut last_report, progress);
+            })
+        });
         let (result, errors) = match finished {
             Ok(ending) => (ending.result, ending.errors),
-            Err(Error::Cache) => return self.restore(snapshot, target, progress),
+            Err(Error::Cache) => return self.restore(snapshot, inner, target, progress),
             Err(error) => (Err(error), stderr::Errors::default()),
         };
 

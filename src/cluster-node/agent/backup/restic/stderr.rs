@@ -240,7 +240,7 @@ impl Errors {
             Some(_) if has(&last_lines, DAMAGED_LOCK) => Error::Locked,
             Some(_) if has(&last_lines, FULL_DISK) => Error::FullDisk,
             Some(code) => Error::Failed(cause(code)),
-            None => Error::Failed("restic was killed, perhaps for lack of memory".to_owned()),
+            None => Error::Killed,
         })
     }
 }
