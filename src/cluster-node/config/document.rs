@@ -283,10 +283,16 @@ fn syntax_mistake(text: &str, key: &str, error: &Error, first: usize, last: usiz
     Mistake::new(Some(line), key, invalid)
 }
 
+/// The parser recurses. Without optimisation, its default of 64 levels overflows the stack of a thread.
+const MAX_DEPTH: usize = 32;
+
 /// Parses a text as YAML.
 fn tree(text: &str) -> Result<Node, Error> {
-    let options =
-        serde_saphyr::options! { with_snippet: false, non_finite_float_policy: NonFiniteFloatPolicy::PassThrough };
+    let options = serde_saphyr::options! {
+        with_snippet: false,
+        non_finite_float_policy: NonFiniteFloatPolicy::PassThrough,
+        budget: serde_saphyr::budget! { max_depth: MAX_DEPTH },
+    };
     if !text.lines().any(has_content) {
         return Ok(Node { line: 1, kind: Kind::Null });
     }
