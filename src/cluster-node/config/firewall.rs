@@ -10,8 +10,8 @@ use crate::reader::{Field, Reader};
 use crate::value::parts;
 use base::suggest::nearest;
 use mesh::firewall::Policy;
+use mesh::firewall::SSH_PORT;
 use mesh::firewall::ports::Ports;
-use mesh::firewall::reserved::SSH_PORT;
 use mesh::firewall::rule::Interface;
 
 /// The key that opens the API. It is not in this section, where 0.4.1 would take it for a mistake after a rollback.

@@ -11,8 +11,8 @@ use log::{info, warn};
 
 use base::logging::reason;
 use findings::{Finding, Kind, Severity};
+use mesh::firewall::SSH_PORT;
 use mesh::firewall::ports::Protocol;
-use mesh::firewall::reserved::SSH_PORT;
 use node::machine::appliance_status;
 use node::{Failure, Paths};
 

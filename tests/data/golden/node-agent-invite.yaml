@@ -21,6 +21,7 @@ roles:
       firewall.allow: invited e0c25534
       k3s.server.cluster-domain: invited 04a06452
       k3s.server.disable: invited 4d9ae517
+      machine_ports: invited 550f8763
 k3s:
   server:
     cluster-domain: "no"

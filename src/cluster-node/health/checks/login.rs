@@ -23,7 +23,7 @@ use nix::sched::{CloneFlags, unshare};
 use base::logging::reason;
 use base::text::printable;
 use findings::{Finding, Kind};
-use mesh::firewall::reserved::SSH_PORT;
+use mesh::firewall::SSH_PORT;
 use node::state::config_file;
 use node::{Host, files};
 use units::control::status::UnitStatus;

@@ -17,7 +17,7 @@ use k3s_policy::inspection::validity;
 use k3s_policy::inspection::workloads::{Moment, Workloads};
 use k3s_policy::steward::REST_INTERVAL;
 use k3s_policy::warnings::{self, Members, Objects, OwnPort};
-use mesh::firewall::reserved::SSH_PORT;
+use mesh::firewall::SSH_PORT;
 use network::report::Document;
 use node::files::json::JsonFile;
 use node::{Paths, clock};

@@ -19,6 +19,7 @@ use crate::{Subnet, ula};
 use ports::{Ports, Protocol};
 use rule::{Chain, ChainName, Interface, Match, Network, Rule, Verdict};
 
+pub const SSH_PORT: u16 = 22;
 /// The TCP port of Kubernetes's API.
 pub const API_PORT: u16 = 6443;
 /// The TCP ports of the API and of kubelet. k3s binds them on every address.
@@ -64,7 +65,7 @@ impl Policy {
 
     /// Adds the port of SSH to `allow`, if there is such a list.
     pub fn open_ssh(&mut self) {
-        if !self.lists(reserved::SSH_PORT)
+        if !self.lists(SSH_PORT)
             && let Some(allow) = &mut self.allow
         {
             allow.push(Ports::SSH);

@@ -10,9 +10,7 @@
 
 use super::ports::Protocol;
 use super::rule::{Chain, ChainName, Match, Network, Rule, Verdict};
-use super::{Host, rule};
-
-pub const SSH_PORT: u16 = 22;
+use super::{Host, SSH_PORT, rule};
 
 /// The chains that exempt a machine's ports from conntrack, in both directions. Only the host's own addresses count, so
 /// a Service with another address may use every port. The ports include that of SSH.
