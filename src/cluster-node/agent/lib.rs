@@ -23,6 +23,7 @@ mod own_record;
 mod removal;
 mod shared_config;
 mod summary;
+mod thefts;
 mod upgrade;
 
 #[cfg(test)]

@@ -1,7 +1,5 @@
-//! Reports which credentials of Kubernetes an expelled node still holds, where it can use them, and how to revoke them.
-//!
-//! An expulsion closes the mesh and changes the gossip key. It changes no credential of k3s, and k3s on a server
-//! listens on every interface.
+//! Reports which credentials of Kubernetes an expelled node still holds, how to revoke them, and how the owner reaches
+//! the API meanwhile.
 
 use std::fmt::{self, Display, Formatter};
 
@@ -10,10 +8,12 @@ use serde::{Serialize, Serializer};
 
 use super::settings::configuration::API_PORT;
 use super::{Role, TAG};
+use findings::{Finding, Kind};
 use mesh::record::Tags;
+use mesh::thefts::{Credentials, Theft};
 
-/// The line of node.yaml that closes the API on the outer interfaces.
-const FIREWALL_SETTING: &str = "'firewall: {allow: [22, ...]}' without 6443";
+/// The command that opens the ports although the credentials are unchanged.
+const REOPEN: &str = "node-agent expel --reopen-despite-theft";
 
 /// What an expelled node can still do to Kubernetes, as far as one node can tell.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -26,8 +26,11 @@ pub struct Exposure {
     pub holds: Vec<Credential>,
     /// The state of the API's port on the outer interfaces of this node.
     pub api_port: ApiPort,
-    /// The names of the other servers, whose ports this node cannot see.
+    /// The names of the other servers.
     pub other_servers: Vec<String>,
+    /// Whether the nodes shut the ports of Kubernetes. If not, an earlier `expel` of this node is dealt with.
+    #[serde(skip)]
+    pub is_shut: bool,
 }
 
 /// A secret of Kubernetes on the disk of a node. In JSON it is an object with `what` and `remedy`.
@@ -87,7 +90,7 @@ impl Credential {
                 "change it with k3s.token_file and 'k3s token rotate', in the order of \"Change the token\" in credentials.md"
             }
             Credential::ClientCertificates | Credential::AdminKubeconfig => {
-                "Kubernetes revokes no certificate, so keep port 6443 closed or replace the CA"
+                "Kubernetes revokes no certificate, so replace the CAs"
             }
             Credential::CaKeys => {
                 "replace them with 'k3s certificate rotate-ca --force' after the token, or create a new cluster"
@@ -107,9 +110,9 @@ impl Serialize for Credential {
 }
 
 impl Exposure {
-    /// Assesses the expulsion of `node`, which had `tags` in gossip. `own` is the role of this node, `is_api_closed`
-    /// whether its firewall closes port 6443, and `servers` are the names of the other servers that it knows.
-    pub fn new(node: &str, tags: Option<&Tags>, own: Option<Role>, is_api_closed: bool, servers: &[&str]) -> Exposure {
+    /// Assesses the expulsion of `node`, which had `tags` in gossip. `own` is the role of this node, `is_shut` whether
+    /// the nodes shut the ports of Kubernetes, and `servers` are the names of the other servers that it knows.
+    pub fn new(node: &str, tags: Option<&Tags>, own: Option<Role>, is_shut: bool, servers: &[&str]) -> Exposure {
         // A server that still waits for an election has another tag, and has no data yet.
         let was_server = tags.map(|tags| tags.get(TAG).is_some_and(|tag| tag == Role::Server.word()));
         let mut holds = vec![Credential::Token, Credential::ClientCertificates];
@@ -118,12 +121,12 @@ impl Exposure {
         }
 
         let api_port = match own {
-            Some(Role::Server) if is_api_closed => ApiPort::Closed,
+            Some(Role::Server) if is_shut => ApiPort::Closed,
             Some(Role::Server) => ApiPort::Open,
             Some(Role::Agent) | None => ApiPort::Unused,
         };
         let other_servers = servers.iter().filter(|name| **name != node).map(|name| (*name).to_owned()).collect();
-        Exposure { node: node.to_owned(), was_server, holds, api_port, other_servers }
+        Exposure { node: node.to_owned(), was_server, holds, api_port, other_servers, is_shut }
     }
 }
 
@@ -143,27 +146,45 @@ impl Display for Exposure {
             writeln!(f, "  - {}: {}", credential.description(), credential.remedy())?;
         }
 
-        match self.api_port {
-            ApiPort::Open => writeln!(
-                f,
-                "Port {API_PORT} of this server is open to {node} on the outer interfaces: write {FIREWALL_SETTING} into node.yaml; \
-                 on a machine use 'node-agent config edit', elsewhere edit the file and run 'initctl restart node-agent'"
-            )?,
-            ApiPort::Closed => writeln!(f, "Port {API_PORT} of this server is closed on the outer interfaces")?,
-            ApiPort::Unused => writeln!(f, "This node is not a server: k3s does not listen on its port {API_PORT}")?,
+        if !self.is_shut {
+            return Ok(());
         }
 
-        let others = match (self.other_servers.as_slice(), self.api_port) {
-            ([], ApiPort::Unused) => "each server".to_owned(),
-            ([], ApiPort::Open | ApiPort::Closed) => "any other server".to_owned(),
-            (names, _) => format!("{} and any other server", names.join(", ")),
+        let server = match (self.api_port, self.other_servers.first()) {
+            (ApiPort::Open | ApiPort::Closed, _) => "this node",
+            (ApiPort::Unused, Some(name)) => name,
+            (ApiPort::Unused, None) => "a server",
         };
         writeln!(
             f,
-            "Check the line 'firewall' of 'node-agent status' on {others}: port {API_PORT} is open to {node} there \
-             unless node.yaml has {FIREWALL_SETTING}"
+            "Every node shuts ports {API_PORT} and 10250 to the LAN, also to your kubectl. Use one of these instead:\n  \
+             - by SSH, on {server}: k3s kubectl get nodes\n  \
+             - on a laptop in the mesh ('node-agent guest add laptop'): kubectl, with the file that {server} prints for: \
+             node-agent kubeconfig --mesh\n\
+             The ports open again once the token and the CAs have changed. '{REOPEN}' opens them now, also to the thief."
         )
     }
+}
+
+/// The finding of a node whose k3s has the credentials `own`, if the thief has any of them. `is_shut`: whether this node
+/// shuts the ports of Kubernetes.
+pub fn finding(theft: &Theft, own: &Credentials, is_shut: bool) -> Option<Finding> {
+    let name = theft.name();
+    let (stolen, section) = if !own.tokens.is_empty() && theft.has_token(own) {
+        ("knows the token of k3s, which still works", "\"Change the token\" and \"Replace the CAs\"")
+    } else if !own.authorities.is_empty() && theft.has_authority(own) {
+        ("has certificates of k3s, which still work", "\"Replace the CAs\"")
+    } else {
+        return None;
+    };
+
+    let mut text = format!("the expelled node {name} {stolen}");
+    let mut remedy = format!("follow {section} in credentials.md");
+    if is_shut {
+        text += &format!(", so ports {API_PORT} and 10250 are shut to the LAN");
+        remedy += &format!(", or open them to the thief too: {REOPEN}");
+    }
+    Some(Finding::warning(Kind::LeakedSecret, format!("k3s-token/{name}"), text, remedy).cluster_wide())
 }
 
 #[cfg(test)]
@@ -189,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn the_port_is_open_on_a_server_without_a_firewall() {
+    fn only_a_server_has_the_port() {
         let port = |own, is_closed| Exposure::new("a", None, own, is_closed, &[]).api_port;
         assert_eq!([port(Some(Role::Server), false), port(Some(Role::Server), true)], [ApiPort::Open, ApiPort::Closed]);
         assert_eq!([port(Some(Role::Agent), false), port(None, true)], [ApiPort::Unused; 2]);
@@ -197,9 +218,9 @@ mod tests {
 
     #[test]
     fn text_and_json_have_each_remedy() {
-        let server = Exposure::new("node3", Some(&tags("server")), Some(Role::Server), false, &["node2", "node3"]);
+        let server = Exposure::new("node3", Some(&tags("server")), Some(Role::Server), true, &["node2", "node3"]);
         let agent = Exposure::new("node4", Some(&Tags::new()), Some(Role::Server), true, &[]);
-        let forgotten = Exposure::new("node5", None, Some(Role::Agent), false, &[]);
+        let forgotten = Exposure::new("node5", None, Some(Role::Agent), true, &["node1"]);
 
         assert_golden("node-agent-expel-k3s.txt", &format!("{server}\n{agent}\n{forgotten}"));
 

@@ -2,7 +2,6 @@
 
 use crate::installation::{is_here, is_in_cluster};
 use config::Config;
-use k3s_policy::configuration::API_PORT;
 use k3s_policy::exposure::Exposure;
 use k3s_policy::{Role, TAG};
 use mesh::record::Tags;
@@ -11,15 +10,9 @@ use node::Paths;
 
 /// The access to Kubernetes that the expelled node `name` still has; `None` if the cluster does not run k3s.
 ///
-/// `tags` are those of its member in gossip, or `None` if gossip has forgotten it. `is_api_closed` is whether the
-/// firewall of this node closes port 6443 on the external interfaces.
-pub fn exposure(
-    paths: &Paths,
-    config: &Config,
-    name: &str,
-    tags: Option<&Tags>,
-    is_api_closed: bool,
-) -> Option<Exposure> {
+/// `tags` are those of its member in gossip, or `None` if gossip has forgotten it. `is_shut` is whether the nodes
+/// shut the ports of Kubernetes.
+pub fn exposure(paths: &Paths, config: &Config, name: &str, tags: Option<&Tags>, is_shut: bool) -> Option<Exposure> {
     let report = Document::read(paths).ok().flatten();
     // The expelled node may have been the only one with k3s, and the report no longer has its tag.
     let had_k3s = tags.is_some_and(|tags| tags.contains_key(TAG));
@@ -38,8 +31,5 @@ pub fn exposure(
         _ => None,
     };
 
-    if let Some(address) = config.roles.virtual_ip() {
-        log::warn!("agents forward the API at the virtual IP {address}; close port {API_PORT} on every agent too");
-    }
-    Some(Exposure::new(name, tags, own, is_api_closed, &servers))
+    Some(Exposure::new(name, tags, own, is_shut, &servers))
 }

@@ -1,61 +1,55 @@
-//! Stores a server's [`Leaks`]: the record of which expelled nodes know the token of k3s.
+//! Finds the credentials of this node's k3s that an expelled node still holds.
 
+use std::collections::BTreeMap;
 use std::path::Path;
-
-use log::warn;
+use std::time::{Duration, UNIX_EPOCH};
 
 use crate::installation::enabled_role;
-use crate::settings::TOKEN_PATH;
 use config::Config;
 use findings::Finding;
-use k3s_policy::Role;
-use k3s_policy::leaks::Leaks;
-use k3s_policy::removal::record::Record;
-use k3s_policy::token::Token;
+use k3s_policy::exposure;
+use mesh::NodeId;
+use mesh::thefts::{Credentials, Digest};
 use node::Paths;
-use node::files;
-use node::state::expelled;
 use node::state::stored::K3S_LEAKS;
+use node::state::{expelled, thefts};
 
-/// The expelled nodes that know the token which this server accepts.
-pub fn leaked_token_findings(paths: &Paths, config: Option<&Config>) -> Vec<Finding> {
-    if config.and_then(enabled_role) != Some(Role::Server) {
+/// The expelled nodes whose credentials this node's k3s accepts.
+pub fn theft_findings(paths: &Paths, config: Option<&Config>) -> Vec<Finding> {
+    let all = thefts::read(paths);
+    if all.is_empty() || config.and_then(enabled_role).is_none() {
         return Vec::new();
     }
-    let Some(token) = token_in_use(paths) else { return Vec::new() };
 
-    K3S_LEAKS.intact(paths).unwrap_or_default().findings(&token)
+    let own = thefts::credentials(paths);
+    let is_shut = all.shut_kubernetes(&own);
+    // A name may have several thefts.
+    let by_name = all.iter().filter_map(|theft| Some((theft.name(), exposure::finding(theft, &own, is_shut)?)));
+    BTreeMap::from_iter(by_name).into_values().collect()
 }
 
-/// Creates the file, unless it exists.
-pub(crate) fn begin(paths: &Paths) {
-    if matches!(K3S_LEAKS.read_for_update(paths), Ok(None))
-        && let Some(expelled) = expelled::Reader::new(paths).read()
-    {
-        write(paths, &Leaks::beginning_after(&expelled));
+/// The nodes that this server has seen expelled before 0.5.0, each with its credentials that still work.
+pub fn earlier_thefts(paths: &Paths) -> Vec<(NodeId, Credentials)> {
+    let leaks = K3S_LEAKS.intact(paths).unwrap_or_default();
+    let expelled = expelled::Reader::new(paths).read().unwrap_or_default();
+    let recorded = thefts::read(paths);
+
+    let mut all = Vec::new();
+    for (node, leak) in leaks.iter().filter(|(node, _)| !recorded.has(node)) {
+        let Some(expulsion) = expelled.of(node) else { continue };
+        if thefts::tokens(paths).iter().any(|token| leak.has(token)) {
+            all.push((node.clone(), thefts::credentials(paths)));
+            continue;
+        }
+
+        // The token has changed. Those releases have recorded no CA, so the time of its file decides.
+        let expelled_at = UNIX_EPOCH + Duration::from_secs(expulsion.at.min(u32::MAX.into()));
+        let is_older = |path: &Path| path.metadata().and_then(|it| it.modified()).is_ok_and(|at| at <= expelled_at);
+        let authorities = thefts::authorities(paths, is_older);
+        if !authorities.is_empty() {
+            // An empty set would stand for any token, so the node's id takes the place of the former one.
+            all.push((node.clone(), Credentials { tokens: [Digest::of(node.as_str())].into(), authorities }));
+        }
     }
-}
-
-/// Records the nodes that were expelled since the last call.
-pub(crate) fn update(paths: &Paths, removals: &Record) {
-    let Some(old) = K3S_LEAKS.intact(paths) else { return };
-    let (Some(token), Some(expelled)) = (token_in_use(paths), expelled::Reader::new(paths).read()) else { return };
-
-    let mut leaks = old.clone();
-    leaks.update(&expelled, removals, &token);
-    if leaks != old {
-        write(paths, &leaks);
-    }
-}
-
-/// The token with which k3s was last started.
-fn token_in_use(paths: &Paths) -> Option<Token> {
-    let text = files::read(&paths.resolve(Path::new(TOKEN_PATH))).ok()??;
-    Token::parse(&text).ok()
-}
-
-fn write(paths: &Paths, leaks: &Leaks) {
-    if let Err(error) = K3S_LEAKS.write(paths, leaks) {
-        warn!("unable to write {}: {error}; trying again", K3S_LEAKS.path(paths).display());
-    }
+    all
 }

@@ -49,7 +49,7 @@ pub use installation::{enabled_role, gossip_tag, is_in_cluster, is_missing, over
 pub use k3s_binary::judgement::{built_in_refusal, ignored_taints, judge_settings};
 pub use kubeconfig::kubeconfig;
 pub use kubernetes::is_server;
-pub use leaks::leaked_token_findings;
+pub use leaks::{earlier_thefts, theft_findings};
 pub use registration::{REGISTRATION_FILES, refused_name};
 pub use restart::restart_findings;
 pub use split::split_findings;

@@ -12,7 +12,6 @@ use crate::drain::client::Client;
 use crate::etcd;
 use crate::etcd::quorum::presumed_members;
 use crate::kubernetes::{Api, deadline};
-use crate::leaks;
 use crate::lease;
 use crate::plan::Plan;
 use crate::virtual_ip::handover;
@@ -102,7 +101,6 @@ impl<'a> Server<'a> {
             );
         }
         self.remember(record.serial);
-        leaks::update(self.paths, &record);
 
         let registrations = nodes.iter().map(|node| retirement::registration(node, clock::unix_time())).collect();
         let view = View::new(census, record, registrations, etcd);

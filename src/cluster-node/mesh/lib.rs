@@ -27,6 +27,7 @@ pub mod peers;
 pub mod record;
 pub mod sealed;
 mod serde_text;
+pub mod thefts;
 pub mod ula;
 mod wg_key;
 

@@ -13,7 +13,8 @@ expel_deletes_the_node() {
     on 2 node-agent expel node3 || return
     # This wait is shorter than the five minutes after which the server would check anyway.
     eventually 60 node_names_are 'node1 node2' || because "the nodes are: $(kube get nodes)" || return
-    eventually "$generous" is_ready 2 || because "node2 is not Ready with the new key"
+    eventually "$generous" is_ready 2 || because "node2 is not Ready with the new key" || return
+    ! in_network_of 2 timeout 2 bash -c ": </dev/tcp/${LAB_NET%.*}.11/6443" || because "the API is open to the LAN"
 }
 
 volume_on() {

@@ -173,17 +173,16 @@ only_expel_leaks_the_token() {
 }
 
 # The bed's server needs no `k3s token rotate`.
-a_new_token_ends_the_leak() {
+a_new_token_leaves_the_certificates() {
     (umask 077 && echo another-token >"$LAB_STATE/node1/lib/k3s-token")
     echo 'k3s: {token_file: /var/lib/cluster-os/k3s-token}' >>"$LAB_STATE/node1/etc/node.yaml"
     finding 1 leaked_secret node3 || because "the finding has ended before the restart of k3s" || return
     on 1 initctl restart k3s --wait=240 || return
-    # An alert about the whole cluster begins with no name.
-    is_posted 300 'recovered[^:]*: .*node3 knows the token'
+    eventually "$generous" finding 1 leaked_secret 'node3 has certificates of k3s'
 }
 
 for name in things_break workloads_show remedies_work_as_typed a_budget_with_a_finished_pod_shows the_annotation_excludes \
     workloads_recover_only_after_the_repair a_full_etcd_shows a_certificate_shows no_agent_is_blamed_for_the_server \
-    a_dead_node_makes_one_post a_removal_shows only_expel_leaks_the_token a_new_token_ends_the_leak; do
+    a_dead_node_makes_one_post a_removal_shows only_expel_leaks_the_token a_new_token_leaves_the_certificates; do
     step "findings-${name//_/-}" "$name"
 done

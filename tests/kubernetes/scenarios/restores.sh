@@ -74,7 +74,7 @@ all_disks() {
     had_no_stale_address
 }
 
-warns_of_backups() { says 'the next backup has the new key' on 1 node-agent expel node3; }
+warns_of_backups() { says 'backups lack the cluster key' on 1 node-agent expel node3; }
 
 check restores-database-runs database_runs
 step restores-backs-up backs_up 2

@@ -82,7 +82,7 @@ fn a_stolen_node_is_out_for_good() {
     let done = expel_with_k3s(&running_nodes[0], &names[2], 0);
     assert_eq!(done["kubernetes"], "deleted");
     assert_eq!(done["k3s"]["holds"][0]["what"], "token", "{done}");
-    assert_eq!(done["k3s"]["api_port"], "open", "{done}");
+    assert_eq!(done["k3s"]["api_port"], "closed", "{done}");
     assert_eq!(done["expelled"], names[2]);
     assert_eq!(done["nodes"].as_array().map(Vec::len), Some(2));
     let key = done["key"].as_str().expect("a key");

@@ -3,9 +3,11 @@
 //!
 //! Tags: released
 
+use std::fs;
 use std::path::PathBuf;
 
-use serde_json::Value;
+use clusteros_init::mesh::keyring::derive_hex;
+use serde_json::{Value, json};
 
 use crate::cluster::{CONVERGENCE, Cluster};
 use crate::keys::OLD;
@@ -58,6 +60,19 @@ fn install(cluster: &mut Cluster, number: u8, version: Option<&str>) {
     cluster.power_on(number, node);
 }
 
+/// Gives a node the files that a k3s server of the last release has after the `expel` with this result.
+fn record_leak(cluster: &Cluster, number: u8, expelled: &Value) {
+    let server = cluster[number].node.root.join("var/lib/rancher/k3s/server");
+    fs::create_dir_all(&server).expect("a directory");
+    fs::write(server.join("token"), "a-token\n").expect("a token");
+    fs::write(cluster.path(number, "k3s-address"), format!("{}\n", cluster[number].node.address)).expect("a file");
+
+    let digest = derive_hex(b"a-token", b"clusteros-init leaked k3s token 1");
+    let leak = json!({"name": expelled["expelled"], "token_digest": *digest});
+    let leaks = json!({expelled["node_id"].as_str().expect("an id"): leak});
+    fs::write(cluster.path(number, "k3s-leaks.json"), leaks.to_string()).expect("a file");
+}
+
 /// Waits until `node-agent nodes` on the node `at` has a row for `name` with this value.
 #[track_caller]
 fn await_row(cluster: &Cluster, at: u8, name: &str, field: &str, value: bool) {
@@ -92,6 +107,10 @@ fn this_version_and_the_last_release_carry_traffic_while_each_rotates_and_expels
     expect_new_key(&[1, 2], &[3, 4]);
 
     assert_eq!(traffic.end().1, 0, "packets were lost");
+    // The upgrade notes say to repeat an `expel` of the last release.
+    cluster.expel(1, 3);
+    let reopened = cluster.run(1, &["expel", "--reopen-despite-theft"]);
+    assert!([3, 4].iter().all(|number| reopened.contains(cluster.name(*number))), "{reopened}");
 }
 
 /// Tags: last-release
@@ -118,7 +137,8 @@ fn this_version_and_the_last_release_list_each_other_and_notice_dead_nodes() {
 fn a_node_of_the_last_release_is_upgraded_and_rolled_back_with_its_files() {
     need!(no_releases());
     let mut cluster = cluster(&[LAST, LAST, LAST]);
-    cluster.expel(1, 3);
+    let expelled = cluster.expel(1, 3);
+    record_leak(&cluster, 1, &expelled);
 
     let mut guests = Vec::new();
     for (version, guest) in [(THIS, "laptop"), (LAST, "phone")] {
@@ -133,6 +153,9 @@ fn a_node_of_the_last_release_is_upgraded_and_rolled_back_with_its_files() {
         install(&mut cluster, 1, version);
         assert!(!cluster.path(1, "membership.damaged").exists(), "{}", cluster[1].log());
         cluster.await_status(1, &format!("{} is missing, last seen 2", other.interface));
+        if version == THIS {
+            cluster.await_status(1, "Kubernetes is shut after an expulsion");
+        }
         let listed = cluster.run(1, &["guest", "list"]);
         assert!(guests.iter().all(|guest| listed.contains(guest)), "{listed}");
 

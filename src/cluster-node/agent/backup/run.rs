@@ -18,6 +18,7 @@ use super::{aside, memory, users};
 use base::logging::reason;
 use config::Config;
 use mesh::NodeId;
+use mesh::thefts::Digest;
 use node::state::backup::{self, FILE, Settings};
 use node::state::{local_node, node_restore};
 use node::{Paths, clock};
@@ -152,6 +153,7 @@ impl<'a> Run<'a> {
         if let Some(serial) = state.overtaken_at(&writer.node_id, &all) {
             writer = fork(state, writer.node_id, serial)?;
         }
+        state.password = Some(Digest::of(settings.backup.password.as_str()));
         state.observe(&writer.node_id, &all, clock::unix_time());
         store(paths, state);
 

@@ -271,10 +271,13 @@ pub(super) enum Command {
     /// All other nodes refuse the identity of NAME for good, and change to a new key of the cluster, which NAME does
     /// not get. The command lists the nodes that get the key, and waits for those that are up. The change goes on if
     /// the command ends. A server of k3s then deletes the node from Kubernetes, without a drain. To retire a node of your
-    /// own, use `remove`. Each backup has the new key, so first revoke the credentials of `backup` that NAME had.
+    /// own, use `remove`.
+    ///
+    /// Every node then shuts the ports of Kubernetes to the LAN, until the token and the CAs of k3s have changed.
+    /// Backups lack the cluster key until their password has changed.
     Expel {
         /// The name or the node id of a member, running or off.
-        #[arg(value_parser = lossy_text(), required_unless_present = "left")]
+        #[arg(value_parser = lossy_text(), required_unless_present_any = ["left", "reopen_despite_theft"])]
         name: Option<String>,
         /// Go on even if most members are absent, or Kubernetes stops without the node. Use this for a stolen node.
         #[arg(long)]
@@ -285,6 +288,10 @@ pub(super) enum Command {
         /// With --left: only list those nodes. A node that is rebooting is among them.
         #[arg(long, conflicts_with = "name")]
         dry_run: bool,
+        /// Expel no node, but open ports 6443 and 10250 again. Until the token and the CAs of k3s have changed, a thief
+        /// who reaches them is an administrator of Kubernetes.
+        #[arg(long, conflicts_with_all = ["name", "force", "left", "dry_run", "json"])]
+        reopen_despite_theft: bool,
         /// As JSON.
         #[arg(long)]
         json: bool,

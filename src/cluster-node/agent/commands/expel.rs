@@ -20,10 +20,11 @@ use k3s_policy::removal::messages::{Answer, Request};
 use k3s_policy::removal::quorum::{EtcdMember, Shortfall};
 use mesh::NodeId;
 use mesh::keyring::Fingerprint;
-use network::firewall;
+use mesh::record::{self, SOFTWARE_TAG};
+use mesh::thefts::Theft;
+use node::state::thefts;
 use node::{Failure, Host, Paths, print_json, print_text};
 
-const API_PORT: u16 = 6443;
 /// How long the command waits for a server to delete a Node, and how often it asks.
 const DELETION_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -126,6 +127,7 @@ pub(super) fn expel(host: &Host, wanted: &str, force: bool, json: bool) -> Resul
         );
     }
     warn_of_backups(host);
+    warn_of_last_release(&members, &progress.nodes);
 
     // If an earlier identity was expelled by id, a current member may have its name. The gossip tags and the Kubernetes
     // Node under that name then belong to the current member.
@@ -137,7 +139,7 @@ pub(super) fn expel(host: &Host, wanted: &str, force: bool, json: bool) -> Resul
     let member = if is_name_reused { None } else { members.iter().find(|member| member.name == name) };
     let tags = member.map(|member| &*member.tags);
     let config = host.config_or_warn().cloned().unwrap_or_default();
-    let exposure = k3s::exposure(paths, &config, &name, tags, is_api_closed(paths));
+    let exposure = k3s::exposure(paths, &config, &name, tags, is_shut(paths));
     let node_ids: Vec<NodeId> = recorded.expelled.into_iter().map(|one| one.node_id).collect();
 
     // A member without a record has no node id, so its Kubernetes Node can only be deleted by name.
@@ -158,14 +160,6 @@ pub(super) fn expel(host: &Host, wanted: &str, force: bool, json: bool) -> Resul
         (Deletion::Pending, Some(failure)) => (Deletion::Pending, failure),
         (other, _) => (other, Ok(())),
     };
-
-    if exposure.is_some()
-        && let Some(address) = config.roles.virtual_ip()
-    {
-        warn!(
-            "agents forward port {API_PORT} of the virtual IP {address}; to close the API, close that port on agents too"
-        );
-    }
 
     let done = ExpelResult {
         version: 1,
@@ -201,6 +195,7 @@ pub(super) fn expel_left(host: &Host, dry_run: bool, force: bool, json: bool) ->
         info!("expelling {}", done.names);
         info!("{}", key_change::recipients_line(&progress));
         warn_of_backups(host);
+        warn_of_last_release(&members, &progress.nodes);
         let changed = key_change::await_completion(paths, progress.clone()).map_err(failed)?;
         done.key = Some(changed.key);
         done.changed = Some(changed);
@@ -209,7 +204,7 @@ pub(super) fn expel_left(host: &Host, dry_run: bool, force: bool, json: bool) ->
         // If a member has the same name, the Kubernetes node belongs to that member.
         for name in done.left.iter().filter(|name| progress.nodes.iter().all(|node| node.name != **name)) {
             let tags = members.iter().find(|member| member.name == *name).map(|member| &*member.tags);
-            let Some(exposure) = k3s::exposure(paths, &config, name, tags, is_api_closed(paths)) else { continue };
+            let Some(exposure) = k3s::exposure(paths, &config, name, tags, is_shut(paths)) else { continue };
             // One wait covers all nodes.
             let deletion = *deleted.get_or_insert_with(|| await_deletion(paths, &members, &done.node_ids));
             done.kubernetes.insert(name.clone(), deletion);
@@ -221,11 +216,45 @@ pub(super) fn expel_left(host: &Host, dry_run: bool, force: bool, json: bool) ->
     if json { print_json(&done) } else { print_text(&done.text()) }
 }
 
+/// Opens the ports of Kubernetes on all nodes, although expelled nodes have its credentials.
+pub(super) fn reopen(paths: &Paths) -> Result<(), Failure> {
+    let failed = |cause: String| Failure::failed(format!("unable to open the ports of Kubernetes: {cause}"));
+    if let Some(damage) = thefts::FILE.finding(paths) {
+        return Err(failed(damage.to_string()));
+    }
+    key_change::record(paths, &Command::AcceptThefts).map_err(|cause| failed(cause.to_string()))?;
+
+    let names = Vec::from_iter(thefts::read(paths).iter().map(Theft::name));
+    if names.is_empty() {
+        return print_text("no 'expel' has shut the ports of Kubernetes; 'node-agent status' shows the open ones\n");
+    }
+    print_text(&format!(
+        "ports 6443 and 10250 are as configured again, on every node\nuntil the token and the CAs have changed, the \
+         disk of {} makes anyone who reaches these ports an administrator of Kubernetes\n",
+        printable(&names.join(", "))
+    ))
+}
+
 fn warn_of_backups(host: &Host) {
     if host.config_or_warn().is_some_and(|config| config.backup() != Ok(None)) {
         warn!(
-            "the next backup has the new key, and the settings of 'backup' on an expelled node can read it; revoke these \
-             credentials on the backup server now, and keep the old backups and their password: they have its volumes"
+            "backups lack the cluster key until backup.password has changed; keep the old backups and their password: \
+             they have the volumes of an expelled node, which can read them, and may be able to delete them"
+        );
+    }
+}
+
+/// Names the remaining nodes whose version knows no thefts.
+fn warn_of_last_release(members: &[Member], remaining: &[NodeProgress]) {
+    let is_older =
+        |member: &&Member| record::announced(&member.tags, SOFTWARE_TAG).is_some_and(|it| it.starts_with("0.4."));
+    let older = members.iter().filter(is_older).filter(|member| remaining.iter().any(|node| node.name == member.name));
+    let names = Vec::from_iter(older.map(|member| member.name.as_str()));
+    if !names.is_empty() {
+        warn!(
+            "a version before 0.5.0 runs on {}: it shuts no port of Kubernetes, and its backups have the new key; \
+             upgrade it now",
+            printable(&names.join(", "))
         );
     }
 }
@@ -270,9 +299,9 @@ fn await_deletion(paths: &Paths, members: &[Member], ids: &[NodeId]) -> Deletion
     }
 }
 
-/// Whether this node's firewall closes Kubernetes's API on the external interfaces.
-fn is_api_closed(paths: &Paths) -> bool {
-    firewall::Status::present(paths).is_some_and(|status| status.closes_tcp(API_PORT))
+/// Whether the nodes shut the ports of Kubernetes. Unlike its firewall, this is also known on a node without k3s.
+fn is_shut(paths: &Paths) -> bool {
+    thefts::read(paths).shut_kubernetes(&thefts::credentials(paths))
 }
 
 impl ExpelResult {
@@ -329,7 +358,11 @@ impl LeftResult {
         let mut text = format!("expelled for good: {names}\n");
         text += &format!("with the new key {}: {}\n{}", changed.key, changed.nodes.join(", "), changed.away_lines());
         text.extend(self.kubernetes.iter().map(|(name, deletion)| deletion.line(&printable(name))));
-        text.extend(self.k3s.values().map(ToString::to_string));
+        // Only the last one says how to reach the API.
+        for (exposure, number) in self.k3s.values().zip(1..) {
+            let is_shut = exposure.is_shut && number == self.k3s.len();
+            text += &Exposure { is_shut, ..exposure.clone() }.to_string();
+        }
         text.extend(self.guests_to_review.iter().map(|review| format!("{review}\n")));
         text + INVITE_HINT
     }

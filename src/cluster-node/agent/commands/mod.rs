@@ -126,6 +126,7 @@ pub fn run(words: Vec<OsString>, build: &str) -> Result<(), Failure> {
         Command::Keys(args) => run_keys(paths, &args),
         Command::Guest(args) => guest::command(paths, &args),
         Command::Remove(args) => remove::remove(host, &args),
+        Command::Expel { reopen_despite_theft: true, .. } => expel::reopen(&host.paths),
         Command::Expel { name: Some(name), force, json, .. } => expel::expel(host, &name, force, json),
         Command::Expel { name: None, dry_run, force, json, .. } => expel::expel_left(host, dry_run, force, json),
         Command::Upgrade(UpgradeArgs { confirm: Some(timeout), .. }) => upgrade::confirm(paths, timeout),

@@ -100,6 +100,7 @@ fn serve(paths: &Paths, mut node: Node) -> Result<(), Failure> {
     runtime.spawn(k3s::inspector(paths.clone()));
     runtime.spawn(k3s::steward(paths.clone()));
     runtime.spawn(k3s::replicate_addons(paths.clone()));
+    runtime.spawn(crate::thefts::run(paths.clone()));
     runtime.spawn(removal::remover::run(paths.clone()));
 
     let ended = loop {

@@ -13,13 +13,15 @@ use log::{log, warn};
 use tokio::sync::mpsc;
 
 use crate::gossip_client::{self, Own};
+use base::Context;
 use cluster::membership::{Action, Event, Generator, KeySet, KeyUse, Secret, Setup, Stored};
 use cluster::{KeyStep, reconciler};
 pub(super) use direct::resolve;
 use mailbox::Mailbox;
 use mesh::keyring::Fingerprint;
+use mesh::thefts::Thefts;
 use node::rpc::{Client, Error};
-use node::state::{expelled, membership_file, serf_config, stored};
+use node::state::{expelled, membership_file, node_restore, serf_config, stored, thefts};
 use node::{Failure, Node, Paths, random};
 
 /// Loads the initial state of this node's membership state machine.
@@ -46,6 +48,9 @@ pub(super) fn setup(paths: &Paths, node: &Node) -> Result<Setup, Failure> {
     }
     unsigned_keys::recall(paths, node, &primary, &mut stored)?;
 
+    stored.thefts = thefts::read(paths);
+    stored.thefts.merge(restored_thefts(paths).unwrap_or_default());
+
     let configured = configured_keys(node);
 
     // A test draw: a kernel that gives no random bytes is reported here, since a later draw cannot return an error.
@@ -70,6 +75,19 @@ fn lost_state(paths: &Paths, primary: &Secret) -> Option<Stored> {
     let stored = stored::LAST_SEEN.intact(paths)?.lost_state(primary)?;
     warn!("{} is missing; this node fetches the lost statements from the others", paths.membership().display());
     Some(stored)
+}
+
+/// The thefts in the backup that is being restored. No other member may be left to report them.
+fn restored_thefts(paths: &Paths) -> Option<Thefts> {
+    node_restore::unfinished(paths)?;
+    serde_json::from_slice(&std::fs::read(node_restore::saved(paths, thefts::NAME)).ok()?).ok()
+}
+
+/// Stores the state. The thefts come first, so that no stored expulsion lacks its theft.
+fn store(paths: &Paths, stored: &Stored) -> base::Result<()> {
+    let path = thefts::FILE.path(paths);
+    thefts::write(paths, &stored.thefts).with_context(|| format!("unable to write {}", path.display()))?;
+    membership_file::write(paths, stored)
 }
 
 /// The fingerprints of the keys in the configuration.
@@ -133,7 +151,7 @@ impl Performer {
         match action {
             Action::Log(level, text) => log!(level, "{text}"),
             Action::Store(stored) => {
-                let written = membership_file::write(&self.paths, &stored);
+                let written = store(&self.paths, &stored);
                 self.is_stored |= written.is_ok();
                 return Some(Event::Stored(written));
             }

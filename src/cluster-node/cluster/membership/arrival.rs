@@ -122,6 +122,7 @@ impl Membership {
                 let must_wait = answers.is_empty() || answers.contains(&None);
 
                 if has_inviter {
+                    self.drop_former_thefts();
                     self.imports.queued.clear();
                     let text = "this node has joined an existing cluster, whose expulsions replace its own";
                     self.log(Level::Info, text.to_owned());

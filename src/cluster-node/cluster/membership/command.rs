@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::guests::{GuestRefusal, GuestRequest, Overview, Profile};
 use super::status::{DAMAGED, FULL, Standing, Status};
 use mesh::keyring::{self, Fingerprint};
+use mesh::thefts::{Credentials, Secrets};
 use mesh::{Expulsion, NodeId};
 
 /// A command for the running agent.
@@ -42,6 +43,20 @@ pub enum Command {
         #[serde(default)]
         force: bool,
     },
+    /// Add the secrets of this node to the thefts.
+    Testify {
+        /// Their digests.
+        secrets: Secrets,
+    },
+    /// Record the theft of a node that was expelled before 0.5.0.
+    ImportTheft {
+        /// Its id.
+        node: NodeId,
+        /// Its credentials that still work.
+        k3s: Credentials,
+    },
+    /// Open the ports of Kubernetes, although expelled nodes have its credentials.
+    AcceptThefts,
     /// Change the key.
     Rotate {
         /// The members of gossip without a record that get the new key, too.

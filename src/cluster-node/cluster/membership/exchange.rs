@@ -186,6 +186,7 @@ impl Membership {
             self.merge_marks(report);
             self.merge_seen_generation(report);
             self.record_founders(std::mem::take(&mut report.founders));
+            self.change_thefts(|thefts| thefts.merge(std::mem::take(&mut report.thefts)));
             let facts = std::mem::take(&mut report.facts);
             self.storage.outdated |= self.stored.facts.merge(facts, |node| self.ledger.is_member(node));
         }
@@ -270,6 +271,7 @@ impl Membership {
             receipts: if shares_history { BTreeSet::new() } else { self.receipts_for(to) },
             founders: self.stored.founders.clone(),
             seen_generation: self.seen_generation_of(to),
+            thefts: self.reported_thefts(),
         })
     }
 

@@ -26,9 +26,24 @@ impl Membership {
         match command {
             Command::Progress => self.ask_for_storage(),
             Command::Invite => self.record_invitation(),
-            Command::Expel { node, force } => expelled = self.expel(&node, force, false)?,
+            Command::Expel { node, force } => {
+                let known = self.ledger.expelled_ids().clone();
+                expelled = self.expel(&node, force, false)?;
+                self.record_theft(Some(&node), &expelled, &known);
+            }
             Command::Remove { node, force, dry_run } => expelled = self.remove(&node, force, dry_run)?,
-            Command::ExpelLeft { dry_run, force } => expelled = self.expel_left(dry_run, force)?,
+            Command::ExpelLeft { dry_run, force } => {
+                expelled = self.expel_left(dry_run, force)?;
+                if !dry_run {
+                    self.record_theft(None, &expelled, &BTreeSet::new());
+                }
+            }
+            Command::Testify { secrets } => self.testify(&secrets),
+            Command::ImportTheft { node, k3s } => self.import_theft(&node, k3s),
+            Command::AcceptThefts => {
+                self.check_authority()?;
+                self.accept_thefts();
+            }
             Command::Rotate { serf_agents, force } => self.rotate(serf_agents, force)?,
             Command::Stepped { removed } => self.stepped(removed)?,
             Command::Probe { targets } => self.actions.extend(targets.into_iter().map(Action::Resolve)),

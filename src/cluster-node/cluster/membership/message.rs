@@ -12,6 +12,7 @@ use super::mark::Marks;
 use super::secret::{KeyId, Secret, derive};
 use super::statement::{Bytes, Digest, Statement};
 use super::unsigned_facts::UnsignedFacts;
+use mesh::thefts::Thefts;
 use mesh::{Identity, NodeId, WgKey, sealed};
 
 /// The first byte of a sealed request, of its sealed response, of a probe, and of the answer to a probe.
@@ -74,6 +75,8 @@ pub(super) struct Report {
     /// The newest generation that it has seen of the receiver, if it refuses the receiver's record as an old one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub seen_generation: Option<u64>,
+    #[serde(default, skip_serializing_if = "Thefts::is_empty")]
+    pub thefts: Thefts,
 }
 
 impl Message {

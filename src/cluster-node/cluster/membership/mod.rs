@@ -71,6 +71,7 @@ mod stored;
 mod summary;
 #[cfg(test)]
 mod tests;
+mod thefts;
 mod unsigned_facts;
 mod verdict;
 
@@ -446,6 +447,7 @@ impl Membership {
         );
         let former_ledger = std::mem::take(&mut self.ledger);
         let previous = std::mem::replace(&mut self.stored, Stored::arriving(key, &former_ledger));
+        self.stored.thefts = previous.thefts.clone();
         self.stored.recall_previous(previous);
         self.rollout = Rollout::default();
         self.imports.queued = Vec::new();

@@ -16,6 +16,7 @@ use super::unsigned_facts::UnsignedFacts;
 use base::UnixTime;
 use mesh::NodeId;
 use mesh::keyring::Fingerprint;
+use mesh::thefts::Thefts;
 
 /// The version of the format.
 const VERSION: u32 = 1;
@@ -56,6 +57,9 @@ pub struct Stored {
     /// The value of `addresses` before this node started over.
     #[serde(skip)]
     pub(super) previous_addresses: BTreeMap<NodeId, SocketAddr>,
+    /// They are stored in a file of their own.
+    #[serde(skip)]
+    pub thefts: Thefts,
     /// The marks of the members, and of the identities in `forgotten`.
     #[serde(default, skip_serializing_if = "Marks::is_empty")]
     pub(super) marks: Marks,
@@ -154,6 +158,7 @@ impl Stored {
             facts: UnsignedFacts::default(),
             inherited: None,
             previous_addresses: BTreeMap::new(),
+            thefts: Thefts::default(),
             marks: Marks::new(),
             forgotten: Vec::new(),
             dormant: BTreeSet::new(),

@@ -11,7 +11,7 @@ use crate::installation::has_data;
 use crate::plan::Plan;
 use crate::settings::configure;
 use crate::subprocess::prepare_environment;
-use crate::{address_change, etcd, leaks, readiness, registration, removal, transition};
+use crate::{address_change, etcd, readiness, registration, removal, transition};
 use k3s_policy::facts::Facts;
 use k3s_policy::role::{Role, Start};
 use node::start_failure;
@@ -52,9 +52,6 @@ pub(super) fn start(paths: &Paths, plan: &Plan, binary: &Path, facts: &Facts) ->
     transition::begin(paths, &change)?;
     readiness::forget(paths);
     start_failure::Step::K3s.record(paths, None);
-    if plan.role == Role::Server {
-        leaks::begin(paths);
-    }
 
     let role = plan.role.word();
     let is_fresh_disk = !has_data && !facts.password.exists && !facts.password.in_data;

@@ -10,7 +10,6 @@ use super::inspection::{self, Scope};
 use super::reader::Reader;
 use super::steward::server_or_rest;
 use crate::kubernetes::{REQUEST_TIMEOUT, deadline};
-use crate::leaks;
 use crate::split::SplitWatch;
 use config::Config;
 use k3s_policy::api;
@@ -87,8 +86,6 @@ impl Inspector {
         }
         let Some(reader) = Reader::find(paths, config, REQUEST_TIMEOUT) else { return Ok(()) };
         let (Some(admin), Ok(Some(report))) = (&reader.admin, Document::read(paths)) else { return Ok(()) };
-        // Creates the record of leaked tokens, which a server lacks if it was upgraded without a restart of k3s.
-        leaks::begin(paths);
 
         let own = report.own.address.to_string();
         let lease = admin.list(&lease::read(), deadline())?.pop().unwrap_or_default();

@@ -5,6 +5,7 @@ use findings::advice::Supervisor;
 use k3s_policy::ranges::Ranges;
 use mesh::Subnet;
 use mesh::firewall::{Host, Kubernetes};
+use node::state::thefts;
 use node::{Node, Paths};
 
 /// The facts about this node, without the addresses and routes of its host.
@@ -42,8 +43,8 @@ pub(super) fn runs_k3s(paths: &Paths, config: &Config) -> bool {
 }
 
 /// Whether the cluster has shut Kubernetes. It is read from the disk, because the first rules precede the agent.
-pub(super) fn kubernetes(_paths: &Paths) -> Kubernetes {
-    Kubernetes::AsConfigured
+pub(super) fn kubernetes(paths: &Paths) -> Kubernetes {
+    if thefts::shuts_kubernetes(paths) { Kubernetes::Shut } else { Kubernetes::AsConfigured }
 }
 
 /// The networks of pods and services. Only servers take them as options, so `k3s.server` is used on every node.

@@ -18,4 +18,5 @@ pub mod node_restore;
 pub mod seeds;
 pub mod serf_config;
 pub mod stored;
+pub mod thefts;
 pub mod time_zone;

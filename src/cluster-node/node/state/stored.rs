@@ -1,6 +1,6 @@
 //! The JSON files that a node can run without. The identity, the keyring and the membership have their own rules.
 
-use super::{advertised_name, alert_urls, backup, boots, config_store, local_node, node_restore};
+use super::{advertised_name, alert_urls, backup, boots, config_store, local_node, node_restore, thefts};
 use crate::Paths;
 use crate::files::json::{JsonFile, damaged_copy_finding};
 use crate::machine::{shared_config, soak_state, upgrade_state};
@@ -34,9 +34,9 @@ pub const ROLLOUTS: JsonFile<Vec<String>> = JsonFile::new(Paths::rollouts, "a re
 /// The restart of k3s that is to renew its certificates.
 pub const K3S_RENEWAL: JsonFile<renewal::Attempt> =
     JsonFile::new(Paths::k3s_renewal, "k3s may restart once more for its certificates");
-/// Which token of k3s each expelled node knew.
+/// Which token of k3s each node knew that was expelled before 0.5.0. It is only read.
 pub const K3S_LEAKS: JsonFile<leaks::Leaks> =
-    JsonFile::new(|paths| paths.state("k3s-leaks.json"), "a token that an expelled node knows is not reported")
+    JsonFile::new(|paths| paths.state("k3s-leaks.json"), "an 'expel' from before 0.5.0 may have to be repeated")
         .secret();
 /// The restores of etcd that this server knows of.
 pub const K3S_ETCD: JsonFile<restore::History> =
@@ -85,6 +85,7 @@ pub fn findings(paths: &Paths) -> Vec<Finding> {
         boots::FILE.finding(paths),
         config_store::RESTORED.finding(paths),
         node_restore::FILE.finding(paths),
+        thefts::FILE.finding(paths),
         local_node::ADDRESS_FILE.finding(paths),
         damaged_copy_finding(&paths.membership(), "the other members supply what was lost"),
         shared_config::HISTORY.finding(paths),

@@ -14,6 +14,7 @@ use base::UnixTime;
 use base::duration::format_secs;
 use config::Platform;
 use findings::{Finding, Kind};
+use mesh::thefts::Digest;
 use units::jobs::Schedule;
 
 /// The delay after the first failure. It doubles with each further one, up to eight hours.
@@ -113,6 +114,9 @@ pub struct State {
     pub others: Option<BTreeMap<String, Position>>,
     /// Another computer that has written to the repository between two runs.
     pub rival: Option<Rival>,
+    /// The password with which the last run has opened the repository.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub password: Option<Digest>,
     /// What the last run has not saved, although it has not failed.
     pub omissions: Omissions,
 }

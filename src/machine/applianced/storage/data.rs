@@ -24,7 +24,7 @@ pub const INSTALLED: &str = "lib/cluster-os/installed";
 /// Where the target of an install is mounted during the copy.
 const TARGET: &str = "/run/target";
 /// A node must not run without these files: it would use an old key, or admit an expelled node.
-const VITAL_FILES: [&str; 3] = ["keyring", "expelled", "membership.json"];
+const VITAL_FILES: [&str; 4] = ["keyring", "expelled", "membership.json", "thefts.json"];
 /// The directories with the keys of the node and of k3s, and whether their subdirectories have some, too.
 const SECRET_DIRECTORIES: [(&str, bool); 4] = [
     (STATE, true),

@@ -84,10 +84,10 @@ fn the_token_that_an_expelled_node_knows_is_reported() {
     for release in Release::since("0.3.0") {
         let config = NodeYaml::parse(release.text(YAML).as_bytes()).config;
         let token = config.cluster.auth_key.and_then(|key| key.token()).expect("a token");
-        let findings = read_whole(&stored::K3S_LEAKS, &release.paths_in("k3s")).findings(&token);
+        let leaks = read_whole(&stored::K3S_LEAKS, &release.paths_in("k3s"));
 
-        let [finding] = &findings[..] else { panic!("{release:?}: {findings:?}") };
-        assert!(finding.to_string().contains("the expelled node node2 knows the token"), "{finding}");
+        let holders = leaks.iter().filter(|(_, leak)| leak.has(&token)).map(|(_, leak)| leak.name.as_str());
+        assert_eq!(Vec::from_iter(holders), ["node2"], "{release:?}");
     }
 }
 

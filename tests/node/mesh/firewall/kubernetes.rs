@@ -1,9 +1,15 @@
 //! Tests on which nodes the ports of Kubernetes are closed, and that a host keeps those of its own programs.
 
 use std::fs;
+use std::io::{Read, Write};
+use std::net::{TcpListener, TcpStream};
 
-use super::{NODE, NODE_V6, POD, Site, arrives, at, bridged, connects, mark_k3s, no_firewall, start_node};
-use kit::need;
+use super::{DELIVERY_TIMEOUT, NODE, NODE_V6, POD, Site, arrives, at, bridged, connects};
+use super::{mark_k3s, no_firewall, start_node};
+use crate::namespaces::{Node, receive};
+use crate::router::{Router, await_connected};
+use crate::running_node::{Gossip, RunningNode};
+use kit::{EVENTUALLY, need, wait_until};
 
 #[test]
 fn a_neighbour_reaches_only_the_ports_of_kubernetes_that_the_owner_opens() {
@@ -73,4 +79,102 @@ fn an_invitation_closes_no_port_of_a_host_with_its_own_kubernetes() {
     assert!(site.node.run(&["init"]).status.success());
     let _link = site.node.up();
     assert_eq!(is_open(), [true, false, false], "the owner has edited the list");
+}
+
+/// Starts a node of k3s whose owner has opened both ports.
+fn start_open(node: Node, number: u8) -> RunningNode {
+    mark_k3s(&node);
+    let yaml = "firewall: {allow: [22, 6443, 10250]}\n";
+    RunningNode::start_with(node, &Router::address(number).to_string(), Gossip::Ours, yaml)
+}
+
+#[test]
+fn an_expulsion_shuts_kubernetes_on_every_node_until_the_owner_opens_it() {
+    need!(no_firewall());
+
+    let router = Router::new();
+    let [first, absent, stolen] = [1, 2, 3].map(|number| {
+        let node = Node::new();
+        router.plug(&node.namespace, number);
+        start_open(node, number)
+    });
+    let run = |node: &RunningNode, arguments: &[&str]| {
+        let (code, out, error) = node.cli(arguments);
+        assert_eq!(code, Some(0), "{arguments:?}: {out}{error}");
+    };
+    let join = |node: &RunningNode| {
+        wait_until("it joins", EVENTUALLY, || node.cli(&["join", &Router::address(1).to_string()]).0 == Some(0));
+    };
+    let open_ports = |node: &Node, number| {
+        [22, 6443, 10250]
+            .map(|port| connects(router.namespace(), at(Router::address(number), port), &node.namespace, port))
+    };
+    join(&absent);
+    join(&stolen);
+    await_connected(&[&first, &absent, &stolen]);
+    assert_eq!(open_ports(&first.node, 1), [true; 3]);
+
+    let listener = first.node.namespace.bind(|| TcpListener::bind(at("::", 6443)));
+    let mut client = router.namespace().enter(|| TcpStream::connect(at(Router::address(1), 6443))).expect("the API");
+    let (mut server, _) = listener.accept().expect("a connection");
+    drop(listener);
+
+    let (absent, stolen) = (absent.end(), stolen.end());
+    run(&first, &["expel", &stolen.interface, "--force"]);
+    let shut = [true, false, false];
+    wait_until("the ports are shut", EVENTUALLY, || open_ports(&first.node, 1) == shut);
+    assert!(first.cli(&["status"]).1.contains("Kubernetes is shut after an expulsion"));
+    for stream in [&mut client, &mut server] {
+        stream.write_all(b"x").expect("sent");
+        stream.set_read_timeout(Some(DELIVERY_TIMEOUT)).expect("a timeout");
+    }
+    for stream in [&mut client, &mut server] {
+        assert!(receive(|| stream.read(&mut [0])).is_err(), "the open connection still carries data");
+    }
+
+    let absent = start_open(absent, 2);
+    join(&absent);
+    wait_until("a node that was off shuts them", EVENTUALLY, || open_ports(&absent.node, 2) == shut);
+    await_connected(&[&first, &absent]);
+    assert!(connects(&absent.node.namespace, at(first.node.address, 6443), &first.node.namespace, 6443), "the mesh");
+
+    let rebooted = absent.end();
+    let link = rebooted.up();
+    assert_eq!(open_ports(&rebooted, 2), shut, "before the agent runs");
+    drop(link);
+    assert!(rebooted.run(&["wg0", "--down"]).status.success());
+
+    let rebooted = start_open(rebooted, 2);
+    join(&rebooted);
+    run(&first, &["expel", "--reopen-despite-theft"]);
+    for (running, number) in [(&first, 1), (&rebooted, 2)] {
+        wait_until("the ports are open", EVENTUALLY, || open_ports(&running.node, number) == [true; 3]);
+    }
+}
+
+#[test]
+fn kubeconfig_names_the_setting_that_opens_the_api() {
+    need!(no_firewall());
+
+    for (yaml, remedy) in [
+        ("", Some("set NODE_OPEN_API=true")),
+        ("firewall: {allow: [22]}\n", Some("add 6443 to firewall.allow")),
+        ("firewall: {allow: [6443]}\n", None),
+    ] {
+        let site = Site::with_k3s(&format!("roles: {{k3s: true, enabled: [server]}}\n{yaml}"));
+        let [programs, settings] = ["bin", "etc/rancher/k3s"].map(|path| site.node.root.join(path));
+        for directory in [&programs, &settings] {
+            fs::create_dir_all(directory).expect("a directory");
+        }
+        kit::write_program(programs.join("k3s"), "#!/bin/sh\n");
+        fs::write(settings.join("k3s.yaml"), kit::kubeconfig("admin")).expect("credentials");
+
+        let mut command = site.node.command(&["kubeconfig"]);
+        let output = site.host().enter(|| command.env("PATH", &programs).output()).expect("node-agent");
+
+        let [out, error] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
+        assert!(out.contains(&format!("https://{NODE}:6443")), "{error}");
+        assert_eq!(site.accepts(NODE, 6443), remedy.is_none(), "{yaml}");
+        assert_eq!(error.contains(remedy.unwrap_or("the firewall closes")), remedy.is_some(), "{error}");
+    }
 }

@@ -6,6 +6,7 @@ use super::super::statement::Reason;
 use super::super::{Concern, KeySet, NoResponse, TAG_VALUE};
 use super::*;
 use mesh::NodeId;
+use mesh::thefts::{self, Credentials, Secrets, Theft};
 
 /// A network of nodes whose gossip is instant. The hosts are named `node0`, `node1` and so on, in the order of their
 /// start. A summary is due after 16 barriers, so the tests rotate the key about that often to get one.
@@ -1025,4 +1026,83 @@ fn a_cluster_that_is_rebuilt_by_former_members_keeps_its_new_ones() {
 
     network.assert_members(&[0, 1, 3]);
     assert_eq!(*network.node(0).0.primary(), key(7));
+}
+
+impl Network {
+    /// Whether each host would shut Kubernetes, if it has the token and the CA `secret`.
+    fn shut_with(&self, secret: &str) -> Vec<bool> {
+        self.hosts.iter().map(|host| host.node.0.stored.thefts.shut_kubernetes(&secrets(secret).k3s)).collect()
+    }
+
+    fn run(&mut self, at: usize, command: Command) {
+        self.node(at).0.execute(command).unwrap();
+        self.pass(3);
+    }
+}
+
+fn secrets(secret: &str) -> Secrets {
+    let digest = thefts::Digest::of(secret);
+    let k3s = Credentials { tokens: [digest.clone()].into(), authorities: [digest.clone()].into() };
+    Secrets { k3s, password: Some(digest), used_password: None }
+}
+
+fn expel(name: &str) -> Command {
+    Command::Expel { node: name.to_owned(), force: true }
+}
+
+#[test]
+fn a_theft_reaches_every_member_and_outlasts_its_author_and_a_summary() {
+    let mut network = Network::new(4);
+    network.hosts[2].side = 1;
+    network.run(0, expel("node3"));
+    network.run(0, Command::Testify { secrets: secrets("old") });
+    assert_eq!(network.shut_with("old"), [true, true, false, false]);
+    network.hosts.pop();
+
+    network.rotate(0, 20);
+    assert!(network.has_summary(1));
+    network.add(false);
+    network.assert_members(&[0, 1, 2, 3]);
+    network.run(3, Command::Testify { secrets: secrets("new") });
+    let author = network.hosts.remove(0).node.0.own_id().clone();
+    network.run(0, Command::Remove { node: author, force: true, dry_run: false });
+
+    assert_eq!(network.shut_with("old"), [true; 3]);
+    assert_eq!(network.shut_with("new"), [false; 3]);
+    let has_new_password = |theft: &Theft| theft.has_password(&thefts::Digest::of("new"));
+    assert!(!network.hosts[2].node.0.stored.thefts.iter().any(has_new_password));
+}
+
+#[test]
+fn only_expel_records_a_theft_and_only_once() {
+    let mut network = Network::new(3);
+    let node = network.hosts.pop().unwrap().node.0.own_id().clone();
+    network.run(0, Command::Remove { node, force: true, dry_run: false });
+    assert_eq!(network.shut_with("old"), [false; 2]);
+
+    network.run(1, expel("node2"));
+    assert_eq!(network.shut_with("old"), [true; 2]);
+
+    network.run(0, Command::AcceptThefts);
+    network.run(1, expel("node2"));
+    assert_eq!(network.shut_with("old"), [false; 2]);
+}
+
+#[test]
+fn a_theft_stays_with_its_cluster_under_a_new_key_and_does_not_follow_a_node_that_moves() {
+    let mut network = Network::new(4);
+    network.run(0, expel("node3"));
+    network.hosts.pop();
+    network.add(false);
+    network.hosts[3].side = 1;
+    network.configure(3, key(9));
+    network.pass(120);
+
+    network.hosts[2].side = 1;
+    network.configure(2, key(9));
+    network.configure(0, key(8));
+    network.configure(1, key(8));
+    network.pass(30);
+
+    assert_eq!(network.shut_with("old"), [true, true, false, false]);
 }
