@@ -103,6 +103,28 @@ expelled_node() {
     has_kinds _photos complete
 }
 
+# The node has joined after the theft, so its node.yaml has the new key. The record is that of a member.
+stolen_password() {
+    local thefts=$root/var/lib/cluster-os/thefts.json token
+    configure || return
+    night one || return
+    jq '{id: {names: ["n3"], passwords: [.password]}}' "$root/var/lib/cluster-os/backup.json" >"$thefts" || return
+    night two || return
+    says 'backups lack the cluster key, because the expelled node n3' findings || return
+    plain restore latest --path "$root/var/lib/cluster-os/backup/settings" --target saved || return
+    ! grep -rF -e "$key" -e clusteros1. saved || return
+    token=$(find saved -name node.json -exec jq -er .token {} +) || return
+
+    computer new || return
+    replace_node || return
+    says 'the backup lacks the cluster key' agent restore n1 --yes || return
+    start_node || return
+    has_contents "$photos" two || return
+    ! grep -F "$key" "$root/var/lib/cluster-os/keyring" || because "the successor has the stolen key" || return
+    sed -n 's/.*clusteros1\.\([A-Za-z0-9_-]*\).*/\1/p' "$root/etc/cluster-os/node.yaml" >join-key || return
+    grep -qaF "$token" < <(basenc --base64url -d join-key 2>/dev/null || true) || because "the successor lacks the token"
+}
+
 wrong_clocks() {
     configure || return
     clock '3 days ago' || return
@@ -445,7 +467,8 @@ read_only_disk() {
     has_contents "$photos" last
 }
 
-scenes rehearsal reinstall cloned_disk expelled_node wrong_clocks retained_directory claim_that_is_created_again \
+scenes rehearsal reinstall cloned_disk expelled_node stolen_password wrong_clocks retained_directory \
+    claim_that_is_created_again \
     volume_of_a_dead_node killed_run lost_during_the_first_upload reader forget_of_the_manual few_starts repository_of_0_3_0 \
     repository_of_0_4_0 repository_of_0_4_1 split_by_0_4_0 destination_that_was_away destination_that_stays_older \
     moved_repository read_only_disk

@@ -8,18 +8,24 @@ use std::{fs, io};
 
 use zeroize::Zeroizing;
 
-use config::Config;
 use config::auth_key::AuthKey;
+use config::backup::Backup;
+use config::encoding::decode_lossy;
+use config::{Config, tree};
+use k3s_policy::token::Token;
+use mesh::thefts::{Credentials, Digest};
 use network::report::Document;
 use node::Paths;
 use node::files::{self, Location};
 use node::machine::config_state;
 use node::state::stored::K3S_SETUP;
-use node::state::{backup, config_store, host_address, keyring, seeds};
+use node::state::{backup, config_store, host_address, keyring, seeds, thefts};
 use upkeep::backup::node_restore::{MANIFEST, Manifest};
 
 /// The path of k3s's list of registries, and its name in the backup.
 const REGISTRIES: (&str, &str) = ("/etc/rancher/k3s/registries.yaml", "registries.yaml");
+/// The settings that hold a key of the cluster.
+const KEYS: [&str; 2] = ["cluster.auth_key", "discovery.encrypt_key"];
 
 pub(super) fn gossip_key(paths: &Paths) -> Option<Zeroizing<Vec<u8>>> {
     let keyring = keyring::read(&paths.keyring()).ok()??;
@@ -31,6 +37,7 @@ pub(super) fn gossip_key(paths: &Paths) -> Option<Zeroizing<Vec<u8>>> {
 pub(super) fn stage_settings(
     paths: &Paths,
     config: &Config,
+    backup: &Backup,
     directory: &Path,
     sources: Option<Vec<String>>,
 ) -> io::Result<()> {
@@ -55,8 +62,62 @@ pub(super) fn stage_settings(
     if !host_paths.is_empty() {
         write(backup::HOST_PATHS_NAME, &serde_json::to_vec(&host_paths)?)?;
     }
-    let json = Zeroizing::new(serde_json::to_vec(&manifest(paths, config, sources))?);
-    write(MANIFEST, &json)
+    copy_if_present(&thefts::FILE.path(paths), &directory.join(thefts::NAME))?;
+
+    // The key is read first: a node stores a theft before it stores the key that follows it.
+    let mut manifest = manifest(paths, config, sources);
+    let thefts = thefts::with_password(paths, &backup.password);
+    if !thefts.is_empty() {
+        manifest.auth_key = None;
+        manifest.withholds_key = true;
+        let is_known = |token: &Token| {
+            let own = Credentials { tokens: [Digest::of(token.as_str())].into(), ..Credentials::default() };
+            thefts.iter().all(|theft| theft.has_token(&own))
+        };
+        manifest.token = token(paths, config).filter(is_known).map(|token| token.as_str().to_owned());
+        // The run saves this directory even after an error.
+        withhold_keys(directory).inspect_err(|_| drop(fs::remove_dir_all(directory).and(fs::create_dir(directory))))?;
+    }
+    write(MANIFEST, &Zeroizing::new(serde_json::to_vec(&manifest)?))
+}
+
+/// Fails if the token or the CAs of k3s have changed since a theft, and the password of the backups has not. A snapshot
+/// of etcd has the CAs, and is saved with the token.
+pub(super) fn require_no_new_credentials(paths: &Paths, config: &Config, backup: &Backup) -> base::Result<()> {
+    let tokens = token(paths, config).iter().map(|token| Digest::of(token.as_str())).collect();
+    let own = Credentials { tokens, ..thefts::credentials(paths) };
+    let thefts = thefts::with_password(paths, &backup.password);
+    match thefts.iter().find(|theft| !theft.has_token(&own) || !theft.has_authority(&own)) {
+        Some(theft) => Err(format!(
+            "it has new credentials of k3s, and the expelled node {} may know backup.password; change that",
+            theft.name()
+        )
+        .into()),
+        None => Ok(()),
+    }
+}
+
+/// Removes the keys of the cluster from the staged settings: a node that has joined since the theft has the new one
+/// there. Of the partition `config`, a restore needs none of the copies of node.yaml.
+fn withhold_keys(directory: &Path) -> io::Result<()> {
+    for entry in files::entries(directory.join("config")) {
+        if entry.file_type()?.is_file() && holds_key(&Zeroizing::new(fs::read(entry.path())?)) {
+            fs::remove_file(entry.path())?;
+        }
+    }
+
+    let path = directory.join("node.yaml");
+    let Some(content) = files::read_bytes(&path)? else { return Ok(()) };
+    let edited = tree::edit(&content, |file| KEYS.iter().for_each(|key| tree::remove(file, key)));
+    let edited =
+        edited.map_err(|cause| io::Error::other(format!("unable to take the key out of node.yaml: {cause}")))?;
+    files::replace_bytes(&path, &edited, true, Location::State)
+}
+
+/// Whether a file names one of the [`KEYS`]. It need not be valid YAML.
+fn holds_key(content: &[u8]) -> bool {
+    let (text, _) = decode_lossy(content);
+    KEYS.iter().filter_map(|key| key.rsplit('.').next()).any(|name| text.contains(name))
 }
 
 fn copy_if_present(from: &Path, to: &Path) -> io::Result<()> {
@@ -76,11 +137,15 @@ fn save_partition(directory: &Path) -> io::Result<()> {
     Ok(())
 }
 
-fn manifest(paths: &Paths, config: &Config, sources: Option<Vec<String>>) -> Manifest {
-    let token = match k3s::token(paths, config) {
+fn token(paths: &Paths, config: &Config) -> Option<Token> {
+    match k3s::token(paths, config) {
         Ok(Some(configured)) => Some(configured),
         _ => k3s::server_token(paths),
-    };
+    }
+}
+
+fn manifest(paths: &Paths, config: &Config, sources: Option<Vec<String>>) -> Manifest {
+    let token = token(paths, config);
     let auth_key = gossip_key(paths).map(|key| AuthKey::for_invitation(config.cluster.auth_key.clone(), key, token));
     let address = host_address::reachable(config, config.networking.subnet);
 
@@ -94,5 +159,6 @@ fn manifest(paths: &Paths, config: &Config, sources: Option<Vec<String>>) -> Man
         members: peers.filter_map(|peer| peer.node_id.clone()).chain(missing).collect(),
         sources,
         k3s: K3S_SETUP.intact(paths).and_then(|setup| setup.version),
+        ..Manifest::default()
     }
 }

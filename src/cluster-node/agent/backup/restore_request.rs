@@ -20,12 +20,13 @@ use base::logging::reason;
 use config::auth_key::AuthKey;
 use config::{Config, NodeYaml, Platform};
 use k3s_policy::Role;
+use k3s_policy::token::Token;
 use network::report::Document;
 use node::files::{self, Location};
 use node::machine::{appliance_status, config_state};
 use node::state::backup::{self, Settings};
 use node::state::node_restore::{self, FILE};
-use node::state::seeds;
+use node::state::{seeds, thefts};
 use node::supervisor::{self, ActiveState, Request};
 use node::{Paths, clock, confirm, print_text};
 use upkeep::backup::at::At;
@@ -198,6 +199,12 @@ fn prepare(
         earlier: earlier_items,
     };
     print_text(&plan.text())?;
+    if saved.manifest.withholds_key && !is_invited {
+        warn!(
+            "the backup lacks the cluster key, because an expelled node could read it; this node gets a new key; if a \
+             member lives, give this node the key of 'node-agent invite' there"
+        );
+    }
     if let Some(address) = address
         && roll_call::has_stranger(address, &key)
     {
@@ -268,13 +275,18 @@ fn is_in_cluster(report: &Document, manifest: &Manifest) -> bool {
     })
 }
 
-/// Fetches the chosen settings. The key and the addresses always come from the latest manifest, because an earlier key
-/// is superseded, and an expelled node may know it.
+/// Fetches the chosen settings. The key, the addresses and the thefts always come from the latest ones, because an
+/// earlier key is superseded, and an expelled node may know it.
 fn fetch_settings(paths: &Paths, restic: &Restic, lock: &Lock, backups: &mut Backups) -> base::Result<Saved> {
     let mut saved = fetch_readable(paths, restic, lock, backups, |backups| backups.latest)?;
     if backups.latest != backups.settings {
         let latest = saved.manifest;
+        let thefts = fs::read(draft(paths).join("settings").join(thefts::NAME));
         saved = fetch_readable(paths, restic, lock, backups, |backups| backups.settings)?;
+        if let Ok(thefts) = thefts {
+            let path = draft(paths).join("settings").join(thefts::NAME);
+            files::replace_bytes(&path, &thefts, true, Location::State).map_err(|error| reason(&error))?;
+        }
 
         let auth_key = merged_auth_key(&latest, &saved.manifest);
         saved.manifest = Manifest { auth_key, sources: saved.manifest.sources, k3s: saved.manifest.k3s, ..latest };
@@ -326,11 +338,23 @@ fn read_settings(directory: &Path) -> base::Result<Saved> {
         files::read_bytes(&directory.join(name)).map_err(|error| format!("its {name}: {}", reason(&error)))
     };
     let manifest = read(MANIFEST)?.and_then(|bytes| serde_json::from_slice(&bytes).ok());
+    let mut manifest: Manifest = manifest.ok_or_else(|| format!("its backup has no usable {MANIFEST}"))?;
+    if manifest.withholds_key {
+        manifest.auth_key = Some(new_key(manifest.token.as_deref())?);
+    }
     Ok(Saved {
         node_yaml: read("node.yaml")?.ok_or("its backup has no node.yaml")?,
         cluster_yaml: read("cluster.yaml")?,
-        manifest: manifest.ok_or_else(|| format!("its backup has no usable {MANIFEST}"))?,
+        manifest,
     })
+}
+
+/// Stands in for the key that a backup lacks. Any earlier key would admit the expelled node to a new cluster.
+fn new_key(token: Option<&str>) -> base::Result<String> {
+    let mut gossip_key = Zeroizing::new(vec![0; 32]);
+    getrandom::fill(&mut gossip_key).map_err(base::Error::new)?;
+    let token = token.and_then(|token| Token::parse(token).ok());
+    Ok(AuthKey::Join { gossip_key, token }.text().to_string())
 }
 
 fn present_node_yaml(paths: &Paths) -> base::Result<Zeroizing<Vec<u8>>> {

@@ -232,9 +232,12 @@ impl Source {
         match self.origin {
             Origin::Settings => {
                 let sources = source_paths(paths, config, settings);
-                manifest::stage_settings(paths, config, &self.path, sources).map_err(failed)
+                manifest::stage_settings(paths, config, settings, &self.path, sources).map_err(failed)
             }
-            Origin::Etcd => k3s::etcd::save_with_token(paths, &self.path),
+            Origin::Etcd => {
+                manifest::require_no_new_credentials(paths, config, settings)?;
+                k3s::etcd::save_with_token(paths, &self.path)
+            }
             Origin::Files => {
                 if self.path.to_str().is_none() {
                     return Err("its path is not UTF-8".into());

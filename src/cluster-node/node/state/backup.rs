@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use super::{config_file, expelled, local_node, node_restore, time_zone};
+use super::{config_file, expelled, local_node, node_restore, thefts, time_zone};
 use crate::files::{self, json::JsonFile};
 use crate::machine::shared_config;
 use crate::{Paths, clock, lock};
@@ -229,6 +229,13 @@ pub fn ignored_settings(paths: &Paths) -> Vec<Mistake> {
     file.warnings.into_iter().chain(file.mistakes).filter(is_ours).map(|it| Mistake { line: None, ..it }).collect()
 }
 
+fn stolen_password(paths: &Paths, backup: &Backup) -> Option<Finding> {
+    let name = thefts::with_password(paths, &backup.password).first()?.name();
+    let text = format!("backups lack the cluster key, because the expelled node {name} may know their password");
+    let remedy = "restore its volumes, and then give backup.to and backup.password new values";
+    Some(Finding::warning(Kind::LeakedSecret, "backup-password", text, remedy).cluster_wide())
+}
+
 /// The findings about backups.
 pub fn findings(paths: &Paths, config: Option<&Config>) -> Vec<Finding> {
     // Without a configuration, or during a restore, only the restore is reported.
@@ -247,6 +254,8 @@ pub fn findings(paths: &Paths, config: Option<&Config>) -> Vec<Finding> {
             }
             let mut all =
                 state.findings(&settings.timetable(paths), clock::unix_time(), was_running || is_running(paths));
+
+            all.extend(stolen_password(paths, &settings.backup));
 
             let ignored = ignored_settings(paths);
             if !ignored.is_empty() {

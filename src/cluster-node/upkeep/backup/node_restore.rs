@@ -24,6 +24,12 @@ pub const MANIFEST: &str = "node.json";
 pub struct Manifest {
     /// The key of an invitation. The key in node.yaml is outdated after the first removal of a node.
     pub auth_key: Option<String>,
+    /// Whether `auth_key` is left out, because an expelled node can read the backup.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub withholds_key: bool,
+    /// The token of k3s if the key is left out, provided that the expelled node knows it already.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub token: Option<String>,
     /// The gossip address of the node.
     pub address: Option<String>,
     /// The gossip addresses of the other members.
