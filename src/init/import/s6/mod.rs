@@ -20,7 +20,7 @@ mod tree;
 
 pub use boot::Boot;
 pub use files::{Files, ServiceDirectory};
-pub use record::{BOOT, COMMAND, Record, SERVICE_VARIABLE, SUPERVISOR};
+pub use record::{BOOT, COMMAND, CommandRole, NAME_VARIABLE, Record, SERVICE_VARIABLE, SUPERVISOR};
 pub use script::{interpreter, script_mistake};
 pub use service::{Kind, Script, Service, Stage};
 pub use settings::Settings;

@@ -15,7 +15,7 @@ use base::signal::{self, Signal};
 use base::{bail, text};
 use units::unit::parser::MAX_UNITS;
 
-/// The oneshot that runs the hook, and starts the services in order.
+/// The unit that runs the hook, and starts the services in order.
 pub const BOOT: &str = "s6-boot";
 /// The service that answers s6's tools, and ends the container.
 pub const SUPERVISOR: &str = "s6-supervisor";
@@ -23,11 +23,22 @@ pub const SUPERVISOR: &str = "s6-supervisor";
 pub const COMMAND: &str = "s6-unit";
 /// The variable in which that command gets its [`Service`], as JSON.
 pub const SERVICE_VARIABLE: &str = "INITCTL_S6_SERVICE";
+/// The variable in which `s6-rc` tells a oneshot its name.
+pub const NAME_VARIABLE: &str = "RC_NAME";
 
 /// s6 never kills a service that has no `timeout-kill`.
 const STOP_TIMEOUT: &str = "720h";
 const MAX_SERVICES: usize = MAX_UNITS - 2;
 const MAX_DESCRIPTION_BYTES: usize = 200;
+
+/// Whether the container has a command, and when a shutdown stops it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum CommandRole {
+    #[default]
+    Absent,
+    StopsFirst,
+    StopsLast,
+}
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
@@ -35,8 +46,7 @@ pub struct Record {
     pub root: String,
     /// The program `initctl`.
     pub initctl: String,
-    /// Whether a shutdown stops the services only after the container's command.
-    pub command_stops_first: bool,
+    pub command: CommandRole,
     /// The services of the database in its order, each with the indexes of its dependencies.
     pub compiled: Vec<(Service, BTreeSet<usize>)>,
     /// The services that a scan has found.
@@ -47,8 +57,8 @@ pub struct Record {
 
 impl Record {
     /// A record without services.
-    pub fn new(root: String, initctl: String, command_stops_first: bool) -> Record {
-        Record { root, initctl, command_stops_first, ..Record::default() }
+    pub fn new(root: String, initctl: String, command: CommandRole) -> Record {
+        Record { root, initctl, command, ..Record::default() }
     }
 
     pub(super) fn with_services(&self, database: &Database, expected: Vec<Service>) -> base::Result<Record> {
@@ -100,9 +110,13 @@ impl Record {
         let mut sections = Vec::new();
 
         let mut boot = self.keys("boot", "starts the services of s6-overlay in order");
-        boot.set_text("type", "oneshot");
         boot.set_text("restart", "never");
-        if self.command_stops_first {
+        match self.command {
+            // After a stop that cuts a oneshot short, PID 1 would not exit with 0, as s6-overlay does.
+            CommandRole::Absent => boot.set_text("ready", &format!("fd:{READY_FD}")),
+            CommandRole::StopsFirst | CommandRole::StopsLast => boot.set_text("type", "oneshot"),
+        }
+        if self.command == CommandRole::StopsFirst {
             boot.set("wants", list(self.services().chain(&self.expected).map(|service| &service.unit)));
         }
         sections.push(boot.section(BOOT));
@@ -155,6 +169,7 @@ impl Record {
 
         match service.kind {
             Kind::Oneshot { .. } => {
+                keys.set_text(&format!("env.{NAME_VARIABLE}"), &service.name);
                 keys.set_text("type", "oneshot");
                 keys.set_text("restart", "never");
             }

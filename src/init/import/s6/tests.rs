@@ -50,7 +50,7 @@ fn settings(variables: &[(&str, &str)]) -> Settings {
 }
 
 fn translated_with(files: &[(&str, &str)], variables: &[(&str, &str)]) -> base::Result<Tree> {
-    let record = Record::new("/etc/s6-overlay".to_owned(), "/bin/initctl".to_owned(), false);
+    let record = Record::new("/etc/s6-overlay".to_owned(), "/bin/initctl".to_owned(), super::CommandRole::Absent);
     translate(&image(files), &record, &settings(variables), "/command")
 }
 

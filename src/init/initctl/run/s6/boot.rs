@@ -18,23 +18,32 @@ use super::{live_directory, oneshot, scripts};
 use crate::exit_code::{Error, FAILURE, OK};
 use import::host::join;
 use import::s6::paths::SCAN;
-use import::s6::{Boot, Database, Kind, Record, SUPERVISOR, Script, Service, Settings, Stage, translate};
-use sys::Wait;
+use import::s6::{Boot, CommandRole, Database, Kind, Record, SUPERVISOR, Script, Service, Settings, Stage, translate};
+use import::table::READY_FD;
+use sys::{Wait, descriptor};
 use units::unit::Operation;
 
 /// The exit code of `s6-rc` after its timeout.
 const TIMED_OUT: u8 = 2;
 
 pub(super) fn run() -> Result<u8, Error> {
+    // The hook is not to inherit the descriptor for readiness.
+    descriptor::adopt_inherited();
     let record = disk::read_record()?;
-    if !record.compiled.is_empty() {
-        return repeat(&record);
-    }
+    let code = if record.compiled.is_empty() {
+        boot().or_else(|error| {
+            error!("{error}; stopping the container");
+            halt_with(error.code)
+        })?
+    } else {
+        repeat(&record)?
+    };
 
-    boot().or_else(|error| {
-        error!("{error}; stopping the container");
-        halt_with(error.code)
-    })
+    if code == OK && record.command == CommandRole::Absent {
+        // The write fails only if PID 1 is stopping the unit.
+        let _ = descriptor::write_once(READY_FD, b"\n");
+    }
+    Ok(code)
 }
 
 /// Returns the exit code. After an error, the container has to exit.

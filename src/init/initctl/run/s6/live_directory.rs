@@ -5,7 +5,6 @@
 
 use std::collections::BTreeSet;
 use std::fs::File;
-
 use std::process::{Command, Stdio};
 
 use log::warn;
@@ -13,7 +12,8 @@ use log::warn;
 use super::disk::{self, failure, private};
 use crate::exit_code::{Error, FAILURE};
 use import::host::{candidates, join};
-use import::s6::paths::{DATABASE, LIVE, ONESHOT_RUNNER, SCAN};
+use import::s6::paths::{DATABASE, LIVE, ONESHOT_RUNNER, SCAN, SERVICE_DIRECTORIES};
+use import::s6::supervision::Supervised;
 use import::s6::{Database, Files};
 
 /// `s6-rc-compile` adds a few services of its own.
@@ -49,6 +49,13 @@ fn compile(database: &Database, up: impl Iterator<Item = usize>) -> Result<(), E
     disk::write(&join(&sources, "state"), vec![0; database.services.len() + MAX_ADDED_SERVICES])?;
     let names = output(Command::new("s6-rc").args(["-l", &sources, "-d", "list"]))?;
     disk::remove(&sources)?;
+
+    // `s6-rc diff` reads the status of these, too. They never run.
+    for name in names.lines().filter(|name| name.starts_with("s6rc-")) {
+        let supervise = join(&join(SERVICE_DIRECTORIES, name), "supervise");
+        disk::create_directory(&supervise)?;
+        disk::write(&join(&supervise, "status"), Supervised::default().status())?;
+    }
 
     let up: BTreeSet<&str> = up.map(|index| database.services[index].service.name.as_str()).collect();
     let state: Vec<u8> = names.lines().map(|name| u8::from(up.contains(name))).collect();

@@ -5,7 +5,7 @@ use std::os::unix::process::ExitStatusExt;
 use std::process::{Child, Command, ExitStatus};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
-use std::{env, io, thread};
+use std::{env, fs, io, thread};
 
 use nix::unistd::{AccessFlags, access};
 
@@ -13,7 +13,8 @@ use super::container::first_settings;
 use super::disk::Disk;
 use crate::run::spare_logs;
 use base::Signal;
-use import::s6::{Files, SERVICE_VARIABLE, interpreter};
+use import::s6::paths::WORKING_DIRECTORY;
+use import::s6::{Files, NAME_VARIABLE, SERVICE_VARIABLE, interpreter};
 use units::logs::syslog;
 
 /// The variables that `initctl run` has added to the container's.
@@ -22,15 +23,19 @@ const OWN_VARIABLES: [&str; 3] = [SERVICE_VARIABLE, spare_logs::VARIABLE, syslog
 const STOP_VARIABLES: [&str; 2] = ["CLUSTEROS_STOP", "CLUSTEROS_STOP_USEC"];
 pub(super) const FINISH_VARIABLES: [&str; 4] = ["UNIT", "SERVICE_RESULT", "EXIT_CODE", "EXIT_STATUS"];
 
-/// `program` with only `PATH`, or under `S6_KEEP_ENV` with the container's variables.
+/// `program` with only `PATH` and the name of its oneshot, or under `S6_KEEP_ENV` with the container's variables.
 pub(super) fn command(program: impl AsRef<OsStr>) -> Command {
     let mut command = Command::new(program);
     if first_settings().keeps_environment {
         for name in OWN_VARIABLES.iter().chain(&STOP_VARIABLES) {
             command.env_remove(name);
         }
+        // PID 1 has replaced this by the directory of the unit.
+        if let Ok(directory) = fs::read_to_string(WORKING_DIRECTORY) {
+            command.env("PWD", directory.trim_end_matches('\n'));
+        }
     } else {
-        command.env_clear().env("PATH", env::var_os("PATH").unwrap_or_default());
+        command.env_clear().envs(env::vars_os().filter(|(name, _)| name == "PATH" || name == NAME_VARIABLE));
     }
     command
 }

@@ -27,7 +27,7 @@ use import::s6::paths::{
     ENVIRONMENT, EXIT_CODE, LIVE, PREINIT, PRIVATE, PROGRAMS, SCAN, SCAN_CONTROL, STATE, SUEXEC, WITH_CONTENV,
     WORKING_DIRECTORY,
 };
-use import::s6::{self, COMMAND, Files, Record, Settings, translate};
+use import::s6::{self, COMMAND, CommandRole, Files, Record, Settings, translate};
 use units::logs::syslog;
 
 /// Is set once s6-overlay's `preinit` has run.
@@ -80,7 +80,7 @@ fn search_path() -> String {
 /// Checks the tree at `root`, and prints its services.
 pub(crate) fn check(root: &Path) -> Result<u8, Error> {
     let settings = first_settings();
-    let empty = Record::new(absolute(root), "initctl".to_owned(), settings.command_gets_signals);
+    let empty = Record::new(absolute(root), "initctl".to_owned(), CommandRole::Absent);
     let tree = translate(&Disk, &empty, &settings, &search_path()).map_err(|mistake| {
         refusal(mistake).with_hint(match settings.hook {
             Some(_) => "`initctl run` would start nothing, unless S6_STAGE2_HOOK mends this",
@@ -117,7 +117,12 @@ fn prepare(root: &Path, budget: Option<String>, command: &[OsString]) -> Result<
 
     // The boot reads the tree again. A hook may change it before that, so only the boot can judge such a tree.
     settings.check().map_err(refusal)?;
-    let empty = Record::new(absolute(root), initctl.clone(), settings.command_gets_signals && !command.is_empty());
+    let role = match command {
+        [] => CommandRole::Absent,
+        _ if settings.command_gets_signals => CommandRole::StopsFirst,
+        _ => CommandRole::StopsLast,
+    };
+    let empty = Record::new(absolute(root), initctl.clone(), role);
     let tree = match settings.hook {
         Some(_) => None,
         None => Some(translate(&Disk, &empty, &settings, &path).map_err(refusal)?),
