@@ -47,12 +47,14 @@ declare -A packages=(
     [time]=/usr/bin/time:time
     [sqlite]=sqlite3:sqlite3
     [supervisord]=supervisord:supervisor
+    [s6]='s6-svc:s6 /usr/lib/execline/bin/execlineb:execline'
     [valgrind]=valgrind:valgrind
     [history]=''
     [micromamba]=''
     [musl]=''
     [real-k3s]=''
     [runsc]=''
+    [s6-overlay]=''
     [superlance]=''
 )
 # Docker's own packages have Compose as a plugin, without a command of that name.
@@ -82,6 +84,7 @@ lack() {
             echo 'a user namespace cannot have its own binfmt_misc here; that needs Linux 6.7'
         ;;
     real-k3s) [ -n "${K3S:-}" ] || echo 'it needs a real k3s; set K3S to a file, a version or stable' ;;
+    s6-overlay) [ -x "${S6_OVERLAY:-/none}/init" ] || echo 'it needs s6-overlay; unpack its tarballs into a directory, and set S6_OVERLAY to it' ;;
     superlance)
         /usr/bin/python3 -c 'import superlance' 2>/dev/null ||
             echo 'it needs superlance; run "pip install --no-deps --target DIR superlance", and set PYTHONPATH=DIR'
