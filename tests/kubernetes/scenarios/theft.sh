@@ -170,7 +170,7 @@ new_credentials_open_them() {
     on 1 initctl restart k3s --wait=240 || return
     eventually "$generous" in_lan timeout 3 bash -c ": </dev/tcp/$lan.11/6443" || return
     [ "$(status_at 1 10250 /pods)" != 200 ] || because "the stolen certificate still works" || return
-    ! agent_prints 1 status 'the expelled node' || return
+    ! agent_prints 1 status 'of k3s, which still work' || return
     is_shut 2
 }
 
