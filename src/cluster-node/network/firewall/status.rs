@@ -104,7 +104,10 @@ impl Status {
         let closed = self.closed.iter().map(u16::to_string).collect::<Vec<_>>().join(", ");
         let ports = match (self.mesh, &self.allow) {
             (Mesh::Off | Mesh::Open, None) => String::new(),
-            (_, Some(allow)) if self.ports_closed => format!("; {}", open_ports(allow)),
+            (_, Some(allow)) if self.ports_closed => {
+                let is_open = |ports: &&Ports| !self.closed.iter().any(|port| ports.range == (*port..=*port));
+                format!("; {}", open_ports(&Vec::from_iter(allow.iter().filter(is_open).cloned())))
+            }
             (Mesh::Closed, Some(_)) => ", but every port is OPEN".to_owned(),
             (Mesh::Absent, Some(_)) => ", and every port is OPEN".to_owned(),
             (Mesh::Off | Mesh::Open, Some(_)) => ", and so is every port".to_owned(),

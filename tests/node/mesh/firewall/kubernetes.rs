@@ -123,7 +123,8 @@ fn an_expulsion_shuts_kubernetes_on_every_node_until_the_owner_opens_it() {
     run(&first, &["expel", &stolen.interface, "--force"]);
     let shut = [true, false, false];
     wait_until("the ports are shut", EVENTUALLY, || open_ports(&first.node, 1) == shut);
-    assert!(first.cli(&["status"]).1.contains("Kubernetes is shut after an expulsion"));
+    let line = "open ports: 22, gossip, WireGuard; Kubernetes is shut after an expulsion";
+    wait_until("the status says so", EVENTUALLY, || first.cli(&["status"]).1.contains(line));
     for stream in [&mut client, &mut server] {
         stream.write_all(b"x").expect("sent");
         stream.set_read_timeout(Some(DELIVERY_TIMEOUT)).expect("a timeout");
