@@ -274,7 +274,7 @@ starts_at_most() {
 }
 
 # With the settings there are four sources. The first run creates the repository, and the last checks and prunes it.
-# Both prove it, which takes two starts.
+# Both prove it, which takes two starts. A listing shows whether `forget` has worked.
 few_starts() {
     local volume
     for volume in a b c; do
@@ -285,7 +285,7 @@ few_starts() {
     clock '9 days ago' || return
     starts_at_most 10 || return
     rm clock "$root/var/lib/cluster-os/backup.json" || return
-    starts_at_most 10 || return
+    starts_at_most 11 || return
     grep -x prune starts
 }
 

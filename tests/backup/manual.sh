@@ -149,7 +149,7 @@ new_password() {
     read_guide reference/backup 'Change the password'
     take 'restic key passwd' || return
     typed="echo another | $typed"
-    attempt with_repository || return
+    attempt on_node || return
 
     password=another
     configure || return
