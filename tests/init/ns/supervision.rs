@@ -153,6 +153,19 @@ fn the_background_job_of_a_script_becomes_the_main_process() {
 }
 
 #[test]
+fn a_daemon_is_followed_whatever_its_readiness_unless_pid_file_is_false() {
+    need!(kit::no_namespaces());
+    let keys = "exec = [\"sh\", \"-c\", \"setsid sleep 1000 & echo >&3\"]\nready = \"fd:3\"\nrestart = \"never\"\n";
+    let (main, none) = ("kill = \"main\"\n", "pid-file = false\n");
+    let table = format!("[unit.forks]\n{keys}{main}[unit.spares]\n{keys}{main}{none}[unit.ends]\n{keys}{none}");
+    let node = Plan::new("pid-file-false").table(&table).start();
+
+    node.running_as("forks", "sleep");
+    node.wait_state("spares", "done");
+    node.wait_state("ends", "done");
+}
+
+#[test]
 fn a_daemon_is_followed_by_its_pid_file() {
     need!(kit::no_namespaces());
     // The program exits before its daemon writes the pid file. The daemon's name does not match the command.

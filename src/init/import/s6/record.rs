@@ -181,7 +181,7 @@ impl Record {
                 keys.set("success-exit", "[]");
                 keys.set_text("backoff", "20ms");
                 keys.set_text("stop-signal", &signal::name(Signal(down_signal)));
-                // With this and `kill = "main"`, PID 1 takes no process that `run` leaves behind for its daemon.
+                keys.set("pid-file", false);
                 keys.set_text("ready", &format!("fd:{READY_FD}"));
             }
         }

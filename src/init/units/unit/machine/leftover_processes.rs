@@ -128,7 +128,7 @@ impl Machine {
         let may_continue = how == ExitReason::Code(0)
             || (unit.attributes.pid_file.is_some() && matches!(after_stop.why, DownReason::Ended(_)));
         // supervisord follows no daemon: the exit of the main process ends the run.
-        let may_continue = may_continue && unit.supervisor.is_none();
+        let may_continue = may_continue && unit.supervisor.is_none() && !unit.is_foreground;
         let scope =
             if may_continue && runtime.stopping_deadline.is_none() { SignalScope::None } else { SignalScope::All };
 

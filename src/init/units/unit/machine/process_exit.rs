@@ -10,7 +10,7 @@ use super::shutdown::NodePhase;
 use super::state::{AfterStop, DownReason, Policy, State, Stop, StopStep, UnitRuntime, status};
 use crate::unit::event::{Action, Errno, ExitReason, Goal, Level, Pid, Role, SignalScope, SpawnError};
 use crate::unit::table::give_up::{GiveUp, GiveUpAction, IN_A_ROW};
-use crate::unit::{Backoff, Kill, Kind, Ready, UnitId, messages};
+use crate::unit::{Backoff, Kill, Kind, UnitId, messages};
 use base::{Signal, Time};
 
 /// The exit status of a shell for a command that exists, but cannot be started.
@@ -135,10 +135,7 @@ impl Machine {
         // The main process exited with status 0, and no stop was in progress.
         let exited_cleanly =
             how == ExitReason::Code(0) && was_running && runtime.stopping_deadline.is_none() && !forced;
-        // A program that speaks s6's protocol stays in the foreground, so `kill = "main"` spares all that it leaves.
-        let is_foreground =
-            unit.kill == Kill::Main && matches!(unit.ready, Ready::Fd(_)) && unit.attributes.pid_file.is_none();
-        let may_have_daemonized = exited_cleanly && unit.kind == Kind::Service && !unit.last && !is_foreground;
+        let may_have_daemonized = exited_cleanly && unit.kind == Kind::Service && !unit.last && !unit.is_foreground;
         let keeps_tasks = unit.keeps_tasks && was_running && matches!(how, ExitReason::Code(_)) && !forced;
 
         // Whether leftover processes must be handled. `kill = "main"` ignores them, unless the service may have

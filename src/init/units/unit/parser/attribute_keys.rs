@@ -115,6 +115,11 @@ fn absolute_at<'a>(field: &mut Field<'a>, at: &'a Value<'a>) -> Option<&'a str> 
     Some(path)
 }
 
+pub fn pid_file(field: &mut Field<'_>, draft: &mut Draft) {
+    draft.unit.is_foreground = field.value.get_ref().as_bool() == Some(false);
+    draft.unit.attributes.pid_file = if draft.unit.is_foreground { None } else { absolute(field).map(str::to_owned) };
+}
+
 pub fn folders(field: &mut Field<'_>, draft: &mut Draft) {
     let Some(items) = field.list() else { return };
     draft.unit.attributes.folders.clear();

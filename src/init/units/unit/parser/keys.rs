@@ -77,11 +77,9 @@ pub const KEYS: &[Key] = &[
         name: "pid-file",
         values: "a path, such as \"/run/web.pid\"",
         default: "none",
-        what: "The file to which the program writes its pid, as a daemon or in the foreground. A stale file is removed before the start. The unit is up once the file names the new process, which PID 1 then supervises as the unit's main process.",
+        what: "The file to which the program writes its pid, as a daemon or in the foreground. A stale file is removed before the start. The unit is up once the file names the new process, which PID 1 then supervises as the unit's main process. With `false`, PID 1 follows no daemon.",
         aliases: &["pidfile"],
-        parse: |field, draft| {
-            put(absolute(field).map(|path| Some(path.to_owned())), &mut draft.unit.attributes.pid_file);
-        },
+        parse: attribute_keys::pid_file,
     },
     Key {
         name: "restart",

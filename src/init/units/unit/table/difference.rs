@@ -133,6 +133,7 @@ fn compare(found: &mut Difference, old_table: &Table, old: &Unit, new_table: &Ta
         run_at_start,
         time_zone,
         keeps_tasks,
+        is_foreground,
         supervisor,
         enabled,
         description,
@@ -184,6 +185,9 @@ fn compare(found: &mut Difference, old_table: &Table, old: &Unit, new_table: &Ta
     found.compare("watchdog", Restart, watchdog, &new.watchdog);
     found.compare("env", Restart, env, &new.env);
     compare_attributes(found, attributes, &new.attributes);
+    if attributes.pid_file == new.attributes.pid_file {
+        found.compare("pid-file", InPlace, is_foreground, &new.is_foreground);
+    }
 
     // `logd` applies a new size or number of files. The stdout of a running process cannot be changed.
     let goes_to_logd = |log: &Log| matches!(log, Log::File { .. });

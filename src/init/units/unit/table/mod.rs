@@ -118,6 +118,8 @@ pub struct Unit {
     pub time_zone: Option<String>,
     /// Not a key: the processes that a run leaves behind continue, as under cron. True for a job without `kill`.
     pub keeps_tasks: bool,
+    /// `pid-file = false`: no process that the main process leaves behind is its daemon.
+    pub is_foreground: bool,
     pub supervisor: Option<Box<Supervisor>>,
     pub enabled: bool,
     pub description: String,
@@ -165,6 +167,7 @@ impl Unit {
             run_at_start: false,
             time_zone: None,
             keeps_tasks: false,
+            is_foreground: false,
             supervisor: None,
             enabled: true,
             description: String::new(),
