@@ -76,7 +76,10 @@ pub(super) fn run(arguments: Vec<OsString>, build: &str) -> Result<u8, Error> {
         Command::BootChart { text, target } => draw::boot_chart(text, &target),
         Command::Metrics(target) => status::metrics(&target),
         Command::Check { root, json: true, .. } => check::print_json(root.as_deref().unwrap_or(Path::new("/"))),
-        Command::Check { files, .. } if matches!(&files[..], [path] if s6::is_tree(path)) => s6::check(&files[0]),
+        Command::Check { files, root, .. } if files.iter().any(|path| s6::is_tree(path)) => match (&files[..], root) {
+            ([tree], None) => s6::check(tree),
+            _ => Err("the directory of s6-overlay is checked alone, without other files and --root".to_owned().into()),
+        },
         Command::Check { files, root, .. } => check::run(root.as_deref().unwrap_or(Path::new("/")), &files),
         Command::Convert { files } => check::convert(&files),
         Command::Run { files, budget, only } if files.iter().any(|path| s6::is_tree(path)) => match &files[..] {

@@ -52,7 +52,7 @@ pub fn run(arguments: impl Iterator<Item = OsString>, build: &str) -> u8 {
     }
     if run::s6::is_halt(path) {
         sys::logger::init("halt", Target::Stderr, LevelFilter::Info);
-        return report(run::s6::halt());
+        return report(run::s6::halt(path, &arguments.collect::<Vec<_>>()));
     }
     systemd_compat::run(&program, &mut arguments).unwrap_or_else(|| run_initctl(arguments, build))
 }

@@ -93,6 +93,18 @@ pub fn restore(state: SignalState) {
     set_mask(state.mask);
 }
 
+/// Makes `command` start its program with no signal blocked. It then also forks, whereas glibc's `posix_spawn` would
+/// leave the signals 32 and 33 ignored.
+#[expect(clippy::disallowed_types, reason = "only initctl calls this")]
+pub fn unblock_in_child(command: &mut std::process::Command) {
+    let unblock = || {
+        set_mask(SignalSet::EMPTY);
+        Ok(())
+    };
+    // SAFETY: `set_mask` is async-signal-safe.
+    unsafe { std::os::unix::process::CommandExt::pre_exec(command, unblock) };
+}
+
 /// From now on the kernel reaps our children, and sends no SIGCHLD. An exec ends this, because the flag belongs to the
 /// program: the next program has to reap children that exit after the exec.
 pub fn enable_kernel_reaping() {

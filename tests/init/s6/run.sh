@@ -126,6 +126,45 @@ image_command() {
     events_are 'web up' 'command up' 'web TERM' 'command TERM'
 }
 
+# `docker run IMAGE pg_dump >FILE`
+output_of_command() {
+    oneshot noisy 'sh -c "echo aside >&2"'
+    parent=(sh -c 'exec "$@" >/data/dump' -)
+    start echo data
+    ends_with 0
+    [ "$(cat /run/data/dump)" = data ]
+    has_printed '^aside$'
+}
+
+# The container is idle for a while, so that the status document of PID 1 is old when the command exits.
+late_exit_of_command() {
+    oneshot background 'background { serve orphan 1000 }'
+    daemon web
+    script "$sources/web/finish" "echo 4 >$exit_code"
+    variables=(S6_KILL_GRACETIME=100)
+    start sleep 1
+    ends_with 4
+    has_printed 'after TERM and S6_KILL_GRACETIME'
+}
+
+signal_state() {
+    script /etc/signals 'note "$1" $(grep -E "^Sig(Blk|Ign)" /proc/self/status | cut -f 2 | sort -u)'
+    oneshot once '/etc/signals oneshot'
+    start /etc/signals command
+    ends_with 0
+    events_are 'oneshot 0000000000000000' 'command 0000000000000000'
+}
+
+# What `run` leaves behind is not the service's daemon.
+background_process() {
+    longrun forks 'setsid sleep 1000 & sleep 0.1'
+    script "$sources/forks/finish" 'note "finish $1"; exit 125'
+    start
+    wait_for_event 'finish 0'
+    inside pgrep -x sleep
+    stop
+}
+
 failed_set_up() {
     script /etc/cont-init.d/1 'note one; [ -n "$TZ" ] && echo "$TZ"'
     script /etc/cont-init.d/2 'note two'
@@ -216,6 +255,12 @@ halts() {
     start
     wait_for_event web
     inside /command/s6-svscanctl -t /run/service
+    ends_with 0
+
+    : >/run/data/events
+    start
+    wait_for_event web
+    inside "${halt%/*}/shutdown" -h now
     ends_with 0
 }
 
@@ -379,6 +424,12 @@ below_tini() {
     make_app
     parent=(tini --)
     run_app
+
+    longrun job 'sleep 1; exit 5'
+    script "$sources/job/finish" "echo \$1 >$exit_code; kill 1"
+    rm "$image$sources/web/finish"
+    start
+    ends_with 5
 }
 
 # A pod with runAsUser, readOnlyRootFilesystem and an emptyDir, which is root's.
@@ -388,6 +439,26 @@ hardened() {
     mount -o remount,bind,ro "$image"
     user=(setpriv --reuid 1000 --regid 1000 --clear-groups --no-new-privs --bounding-set -all)
     run_app
+}
+
+# An image with USER, whose /run is root's.
+user_of_image() {
+    make_app
+    if [ -z "${S6_OVERLAY:-}" ]; then
+        install -m 4755 /usr/bin/chown "$image/command/chown-as-root"
+        program /package/admin/s6-overlay/libexec/preinit $'#!/bin/sh\nchown-as-root 1000 /run'
+        program /command/s6-overlay-suexec $'#!/bin/sh\n$1 && shift 2 && exec "$@"'
+    fi
+    user=(setpriv --reuid 1000 --regid 1000 --clear-groups)
+    run_app
+}
+
+output_of_other_user() {
+    script /etc/cont-init.d/logs 'chown nobody /proc/self/fd/1'
+    longrun web 'exec s6-setuidgid nobody sh -c "echo by name >/proc/self/fd/1; exec sleep 1000"'
+    start
+    has_printed '^by name$'
+    stop
 }
 
 noexec_run() {
@@ -410,6 +481,9 @@ status_and_logs() {
     inside initctl restart --wait web
     wait_for_event 'web up' 2
     says "(pid $(inside pgrep -f 'serve web')" inside /command/s6-svstat /run/service/web
+
+    refuses supervises inside initctl run /etc/s6-overlay
+    refuses 'shutdown -h now' inside "${halt%/*}/shutdown" -h +5
 
     touch /run/data/broken
     inside pkill -KILL -f 'serve web'
@@ -462,7 +536,13 @@ refusals() {
     script /etc/cont-init.d/first 'note started'
     daemon web
     check_image
+    refuses --root chroot "$image" /usr/local/bin/initctl check --root /tmp /etc/s6-overlay
+    refuses --only chroot "$image" /usr/local/bin/initctl run /etc/s6-overlay --only web
     events_are
+
+    oneshot absent $'# a comment\n/etc/absent --now'
+    says '/etc/absent: the script is missing' check_image
+    oneshot absent true
 
     write "$sources/web/dependencies.d/missing" ''
     is_refused "$sources/web/dependencies.d" missing
@@ -494,7 +574,8 @@ refusals() {
 run_checks() { for name; do check "$name" "$0" --isolated "$name"; done; }
 
 alike=(stages new_bundle_directory environment service_directories image_command failed_set_up slow_set_up finish halts
-    stop_during_set_up stop_signals stop_timeouts readiness created_services commands pipelines)
+    stop_during_set_up stop_signals stop_timeouts readiness created_services commands pipelines background_process
+    output_of_command output_of_other_user)
 [ -z "${S6_OVERLAY:-}" ] || alike+=(s6_rc)
 
 case ${1:-} in
@@ -518,7 +599,8 @@ case ${1:-} in
 *)
     : "${LAB_BIN:?name the directory of the programs}"
     if "${isolated[@]}" true 2>/dev/null; then
-        run_checks "${alike[@]}" below_tini hardened noexec_run status_and_logs repeated_boot prompt_stop refusals
+        run_checks "${alike[@]}" below_tini hardened noexec_run status_and_logs repeated_boot prompt_stop refusals \
+            signal_state late_exit_of_command user_of_image
     else
         skip s6 "it needs root and namespaces"
     fi

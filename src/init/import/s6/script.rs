@@ -34,6 +34,13 @@ pub fn script_mistake(script: &[u8], is_not_found: bool) -> Option<String> {
     }
 }
 
+/// The first word of a command line of execline, if that is a plain absolute path.
+pub(super) fn first_program(command_line: &[u8]) -> Option<String> {
+    let text = base::text::decode(command_line).ok()?;
+    let word = text.lines().filter_map(|line| line.split_whitespace().next()).find(|word| !word.starts_with('#'))?;
+    (word.starts_with('/') && !word.contains(['"', '\\'])).then(|| word.to_owned())
+}
+
 /// Checks the quotes and blocks of a command line of execline. Returns whether it has a word.
 pub(super) fn check_execline(text: &str) -> Result<bool, &'static str> {
     let mut letters = text.chars().peekable();

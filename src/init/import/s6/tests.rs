@@ -80,6 +80,7 @@ const SHOP: &[(&str, &str)] = &[
     ("web/dependencies.d/.gitkeep", ""),
     ("migrate/type", "oneshot\n"),
     ("migrate/up", "/app/migrate\n"),
+    ("/app/migrate", RUN),
     ("migrate/dependencies", "# first\n  stores\nbase"),
     ("stores/type", "bundle\n"),
     ("stores/contents", "db\n"),
@@ -124,6 +125,7 @@ fn units_start_on_request_and_stop_in_the_order_of_the_dependencies() {
 
     let db = table.units.iter().find(|unit| unit.name == "db").unwrap();
     assert_eq!(db.ready, Ready::Fd(3));
+    assert!(db.is_foreground);
     assert_eq!(db.stop_signal, Signal(2));
 }
 

@@ -4,7 +4,7 @@ use super::files::{Files, visible};
 use super::paths::{FIX_ATTRS, LEGACY_SERVICES};
 use super::record::Record;
 use super::scan::legacy_services;
-use super::script::saving_mistake;
+use super::script::{first_program, saving_mistake};
 use super::service::{Kind, Script};
 use super::settings::Settings;
 use super::source::Database;
@@ -47,7 +47,13 @@ pub fn translate(files: &dyn Files, record: &Record, settings: &Settings, search
                     "{source}: a oneshot needs execlineb, which is not in PATH; keep s6-overlay's programs in the image"
                 )
             }
-            Kind::Oneshot { .. } => {}
+            Kind::Oneshot { up, down } => {
+                for (name, _) in [("up", up), ("down", down)].iter().filter(|(_, script)| *script == Script::Execline) {
+                    if let Some(program) = first_program(&files.read(&join(source, name))?) {
+                        note_script(files, &program, &mut notes);
+                    }
+                }
+            }
             Kind::Longrun { .. } => {
                 let run = join(source, "run");
                 if let Some(mistake) = saving_mistake(&files.read(&run)?) {
@@ -72,6 +78,10 @@ pub fn translate(files: &dyn Files, record: &Record, settings: &Settings, search
         let source = service.directory.replacen(LEGACY_SERVICES, &join(&etc, "services.d"), 1);
         note_script(files, &join(&source, "run"), &mut notes);
         note_saving_mistake(files, &join(&source, "finish"), &mut notes);
+    }
+
+    if settings.command_gets_signals {
+        notes.add("S6_CMD_RECEIVE_SIGNALS", "the command gets no USR1 and USR2, and gets INT and QUIT as TERM");
     }
 
     let record = record.with_services(&database, legacy)?;

@@ -48,7 +48,11 @@ pub(super) fn run() -> Result<u8, Error> {
 
 /// Returns the exit code. After an error, the container has to exit.
 fn boot() -> Result<u8, Error> {
-    Requests::default().send(SUPERVISOR, Operation::Start)?;
+    // The document of an earlier PID 1 may still be there.
+    let mut requests = Requests::default();
+    requests.refresh()?;
+    requests.send(SUPERVISOR, Operation::Start)?;
+
     let first = container::settings();
     first.notes.lines().for_each(|note| warn!("{note}"));
     if let Some(hook) = &first.hook {

@@ -5,35 +5,37 @@
 
 use std::env;
 use std::ffi::OsString;
-use std::os::fd::AsRawFd;
+use std::os::fd::{AsRawFd, RawFd};
 use std::os::unix::process::CommandExt;
-use std::process::Command;
-use std::time::Duration;
 
 use nix::sys::signal::{SigSet, Signal};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
-use nix::unistd::{Pid, tcsetpgrp};
+use nix::unistd::{Pid, dup2_stdout, tcsetpgrp};
 
-use super::disk::{self, failure};
+use super::disk::failure;
+use super::waiting::IDLE_TIME;
 use super::{container, scripts};
 use crate::exit_code::{Error, OK};
 use import::s6::COMMAND;
-use sys::{Wait, signal, terminal};
+use sys::{Wait, descriptor, signal, terminal};
 
-/// The time after which this process returns the memory of its start.
-const IDLE_TIME: Duration = Duration::from_millis(100);
+/// Returns the exit status of the command. `arguments` are the descriptor of its stdout, and its words.
+pub(super) fn run(arguments: &[OsString]) -> Result<u8, Error> {
+    let parts = arguments.split_first().and_then(|(fd, argv)| Some((fd.to_str()?.parse::<RawFd>().ok()?, argv)));
+    let (fd, argv) = parts.ok_or_else(|| format!("only `initctl run` may use {COMMAND}"))?;
+    let stdout = descriptor::duplicate_above(&fd, libc::STDERR_FILENO).and_then(dup2_stdout);
+    stdout.map_err(|errno| failure("duplicate", "stdout")(errno.into()))?;
+    descriptor::close_inherited([fd]);
 
-/// Returns the exit status of the command.
-pub(super) fn run(argv: &[OsString]) -> Result<u8, Error> {
     let settings = container::settings();
     let all = SigSet::all();
     let signals =
         all.thread_block().and_then(|()| SignalFd::with_flags(&all, SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC));
     let signals = signals.map_err(|errno| failure("wait for", "signals")(errno.into()))?;
 
-    let initctl = disk::read_record()?.initctl;
-    let child = Command::new(&initctl).args([COMMAND, "exec"]).args(argv).process_group(0).spawn();
-    let mut child = child.map_err(failure("execute", &initctl))?;
+    let mut command = scripts::shell("cd \"$1\"; prefix=$2; shift 2; exec $prefix \"$@\"");
+    command.arg(env::current_dir().unwrap_or_default()).arg(&settings.command_prefix).args(argv);
+    let mut child = command.current_dir("/").process_group(0).spawn().map_err(failure("execute", "/bin/sh"))?;
     let pid = child.id().cast_signed();
     if terminal::is_foreground(libc::STDIN_FILENO) {
         let _ = tcsetpgrp(std::io::stdin(), Pid::from_raw(pid));
@@ -68,12 +70,4 @@ pub(super) fn run(argv: &[OsString]) -> Result<u8, Error> {
     }
     container::set_exit_code(status);
     Ok(status)
-}
-
-/// The child of [`run`]: unblocks the signals, which `Command` cannot do, and executes the command.
-pub(super) fn exec(argv: &[OsString]) -> Result<u8, Error> {
-    let mut command = scripts::shell("cd \"$1\"; prefix=$2; shift 2; exec $prefix \"$@\"");
-    command.arg(env::current_dir().unwrap_or_default()).arg(container::settings().command_prefix).args(argv);
-    let _ = SigSet::all().thread_unblock();
-    Err(failure("execute", "/bin/sh")(command.current_dir("/").exec()))
 }

@@ -1,5 +1,6 @@
 //! The container's variables and its exit status, as s6-overlay keeps them in files.
 
+use std::ffi::OsString;
 use std::path::Path;
 use std::{env, fs};
 
@@ -14,7 +15,7 @@ use import::s6::Settings;
 use import::s6::paths::{ENVIRONMENT, EXIT_CODE, PRIVATE};
 
 /// The names under which `initctl` shuts the container down.
-pub(super) const HALT_NAMES: [&str; 3] = ["halt", "poweroff", "reboot"];
+pub(super) const HALT_NAMES: [&str; 4] = ["halt", "poweroff", "reboot", "shutdown"];
 
 /// The settings with which the container was started.
 pub(super) fn first_settings() -> Settings {
@@ -61,7 +62,11 @@ pub(crate) fn is_halt(program: &Path) -> bool {
 }
 
 /// Begins the shutdown, unless it has begun.
-pub(crate) fn halt() -> Result<u8, Error> {
+pub(crate) fn halt(program: &Path, arguments: &[OsString]) -> Result<u8, Error> {
+    let has = |words: [&str; 2]| arguments.iter().any(|argument| words.iter().any(|word| argument == word));
+    if program.ends_with("shutdown") && (!has(["now", "+0"]) || has(["-c", "-k"])) {
+        return Err("a shutdown cannot be planned, announced or cancelled; use `shutdown -h now`".to_owned().into());
+    }
     shut_down_with(exit_code(), &Target::default())
 }
 

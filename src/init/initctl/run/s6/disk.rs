@@ -125,10 +125,10 @@ pub(super) fn fifo_writer(path: impl AsRef<Path>) -> io::Result<File> {
 }
 
 /// Reads all that a non-blocking FIFO has.
-pub(super) fn drain(mut fifo: &File) -> Vec<u8> {
+pub(super) fn drain(fifo: &File) -> Vec<u8> {
     let mut bytes = Vec::new();
-    // The read ends with EAGAIN, and keeps what came before.
-    drop(fifo.read_to_end(&mut bytes));
+    // The read ends with EAGAIN, and keeps what came before. Without `take`, it would first ask for the file's size.
+    drop(fifo.take(u64::MAX).read_to_end(&mut bytes));
     bytes
 }
 

@@ -2,18 +2,16 @@
 //! waits only as long as one of them runs.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration, Instant};
-use std::{fs, thread};
+use std::fs;
+use std::time::Duration;
 
 use log::warn;
 
+use super::waiting;
 use sys::file::kernel_files;
 use sys::{process, signal};
 use units::boot::proc_stat::ProcStat;
 use units::control::Status;
-
-const MIN_POLL_INTERVAL: Duration = Duration::from_millis(1);
-const MAX_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Sends TERM to the leftovers, and KILL to those that still run after `time`.
 pub(super) fn end(status: &Status, time: Duration) {
@@ -23,16 +21,17 @@ pub(super) fn end(status: &Status, time: Duration) {
     spared.insert(process::own_pid());
     let find = || descendants(status.pid).into_iter().filter(|(pid, _)| !spared.contains(pid)).collect::<Vec<_>>();
 
-    let began = Instant::now();
     let mut left = find();
     for (pid, _) in &left {
         let _ = signal::send(*pid, libc::SIGTERM);
         let _ = signal::send(*pid, libc::SIGCONT);
     }
 
-    while !left.is_empty() && began.elapsed() < time {
-        thread::sleep((began.elapsed() / 10).clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL));
-        left = find();
+    if !left.is_empty() {
+        waiting::poll(Some(time), || {
+            left = find();
+            left.is_empty()
+        });
     }
     for (pid, name) in left {
         if signal::send(pid, libc::SIGKILL).is_ok() && !time.is_zero() {

@@ -7,7 +7,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::os::unix::process::CommandExt;
 use std::process;
 use std::time::{Duration, Instant};
-use std::{env, io, thread};
+use std::{env, io};
 
 use log::warn;
 use nix::unistd::{dup2_stdin, dup2_stdout};
@@ -16,11 +16,13 @@ use super::disk::{self, Disk, failure, refusal};
 use super::protocol::report;
 use super::scripts::{self, FINISH_VARIABLES};
 use super::served::{self, PIPE};
+use super::waiting;
 use crate::exit_code::{Error, OK};
 use base::{Signal, signal};
 use import::host::join;
 use import::s6::supervision::Report;
 use import::s6::{Files, Service, script_mistake};
+use import::supervisor::control::{NOT_EXECUTABLE, NOT_FOUND};
 use import::table::READY_FD;
 use sys::descriptor;
 
@@ -28,12 +30,8 @@ use sys::descriptor;
 const FINAL_FAILURE: i32 = 125;
 /// The first argument of `finish` after a signal.
 const KILLED: u16 = 256;
-/// The exit codes of a shell for a program that it cannot execute, and for one that it does not find.
-const NOT_EXECUTABLE: u8 = 126;
-const NOT_FOUND: u8 = 127;
 /// How long a logger may take to read what is left in its pipe.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
-const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Executes `run`. Returns only after a failure.
 pub(super) fn run(service: &Service) -> Result<u8, Error> {
@@ -121,10 +119,7 @@ pub(super) fn stop(service: &Service) -> Result<u8, Error> {
     let pipe = File::options().read(true).custom_flags(libc::O_NONBLOCK).open(join(&service.directory, PIPE));
     let has_input = || gets_end || pipe.as_ref().is_ok_and(|pipe| descriptor::unread_bytes(pipe) > Some(0));
 
-    let began = Instant::now();
-    while sys::process::group(pid).is_some() && has_input() && began.elapsed() < DRAIN_TIMEOUT {
-        thread::sleep(POLL_INTERVAL);
-    }
+    waiting::poll(Some(DRAIN_TIMEOUT), || sys::process::group(pid).is_none() || !has_input());
     Ok(OK)
 }
 

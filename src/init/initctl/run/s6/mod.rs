@@ -30,6 +30,7 @@ mod served;
 mod stages;
 mod start;
 mod supervisor;
+mod waiting;
 
 use std::env;
 use std::ffi::OsString;
@@ -46,11 +47,13 @@ pub(crate) fn run_step(step: &str, arguments: &[OsString]) -> Result<u8, Error> 
         serde_json::from_str(&text).map_err(|_| format!("only a unit of `initctl run` may use {COMMAND}").into())
     };
 
+    if step != "command" {
+        scripts::share_output();
+    }
     match step {
         "boot" => boot::run(),
         "supervisor" => supervisor::run(),
         "command" => command::run(arguments),
-        "exec" => command::exec(arguments),
         "run" => longrun::run(&service()?),
         "stop" => longrun::stop(&service()?),
         "finish" => longrun::finish(&service()?),

@@ -42,11 +42,6 @@ pub(super) fn outcomes_path() -> String {
     private("outcomes")
 }
 
-/// Whether a supervisor runs.
-pub(super) fn is_served() -> bool {
-    UnixStream::connect(socket_path()).is_ok()
-}
-
 /// Whether this is a `stop` command of a shutdown.
 pub(super) fn is_shutdown() -> bool {
     env::var("CLUSTEROS_STOP").is_ok_and(|reason| reason == "shutdown")

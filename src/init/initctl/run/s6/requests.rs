@@ -36,9 +36,16 @@ impl Requests {
         Ok(self.document.insert(document))
     }
 
-    /// The status with every change so far.
-    pub fn current(&mut self) -> Result<Status, Error> {
-        Ok(self.document()?.current()?.status)
+    /// Makes PID 1 write its document.
+    pub fn refresh(&mut self) -> Result<(), Error> {
+        self.document()?.refresh()
+    }
+
+    /// The status that PID 1 has written last.
+    pub fn status(&mut self) -> Result<Status, Error> {
+        let status = self.document()?.read()?.status;
+        self.is_shutdown |= status.goal.is_some();
+        Ok(status)
     }
 
     /// Reads the status again, if the last one is too old.
@@ -47,9 +54,7 @@ impl Requests {
             return Ok(());
         }
 
-        // A new PID 1 has not written its document yet, and that of an earlier one may still be there.
-        let status = if self.document.is_some() { self.document()?.read()?.status } else { self.current()? };
-        self.is_shutdown |= status.goal.is_some();
+        let status = self.status()?;
         let units = status.units.into_iter().map(|unit| unit.name).zip((0..).map(UnitId)).collect();
         self.numbers = Some(Numbers { read_at: Instant::now(), generation: status.generation, units });
         Ok(())

@@ -7,6 +7,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 use std::{env, fs, io, thread};
 
+use nix::sys::stat::fstat;
 use nix::unistd::{AccessFlags, access};
 
 use super::container::first_settings;
@@ -26,6 +27,7 @@ pub(super) const FINISH_VARIABLES: [&str; 4] = ["UNIT", "SERVICE_RESULT", "EXIT_
 /// `program` with only `PATH` and the name of its oneshot, or under `S6_KEEP_ENV` with the container's variables.
 pub(super) fn command(program: impl AsRef<OsStr>) -> Command {
     let mut command = Command::new(program);
+    sys::signal::unblock_in_child(&mut command);
     if first_settings().keeps_environment {
         for name in OWN_VARIABLES.iter().chain(&STOP_VARIABLES) {
             command.env_remove(name);
@@ -38,6 +40,14 @@ pub(super) fn command(program: impl AsRef<OsStr>) -> Command {
         command.env_clear().envs(env::vars_os().filter(|(name, _)| name == "PATH" || name == NAME_VARIABLE));
     }
     command
+}
+
+/// Lets every user open `/dev/stdout`. Images give it to their user in `cont-init.d`, but each unit has its own pipe.
+pub(super) fn share_output() {
+    if fstat(io::stdout()).is_ok_and(|file| file.st_mode & libc::S_IFMT == libc::S_IFIFO) {
+        // A failure concerns only a script that opens that path.
+        let _ = sys::descriptor::make_world_writable(libc::STDOUT_FILENO);
+    }
 }
 
 /// Runs `line` in the shell, as s6-overlay's own scripts run the image's. Further arguments are `$1` and so on.

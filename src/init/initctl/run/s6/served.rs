@@ -92,7 +92,7 @@ impl Served {
             service,
         };
 
-        let effects = match read_status(&served.service).filter(|_| resumes) {
+        let effects = match resumes.then(|| read_status(&served.service)).flatten() {
             Some(status) => served.state.resume(&status),
             None if served.service.is_oneshot() => vec![Effect::Announce("s")],
             None => {

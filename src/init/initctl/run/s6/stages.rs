@@ -1,6 +1,6 @@
 //! The oneshots of s6-overlay itself, which run `fix-attrs.d`, `cont-init.d`, `services.d` and `cont-finish.d`.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use std::{fs, thread};
 
 use log::{info, warn};
@@ -9,16 +9,12 @@ use super::container;
 use super::copy::Copier;
 use super::disk::{self, failure};
 use super::protocol::{self, Message};
-use super::{scripts, served};
+use super::{scripts, served, waiting};
 use crate::exit_code::{Error, FAILURE, OK};
 use base::Signal;
 use import::host::join;
 use import::s6::paths::{FIX_ATTRS, LEGACY_SERVICES, ONESHOT_RUNNER, SCAN};
 use import::s6::{Record, Settings, Stage};
-
-/// The shortest pause between two looks at the services that stop.
-const POLL_INTERVAL: Duration = Duration::from_millis(1);
-const MAX_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 pub(super) fn run(stage: Stage) -> Result<u8, Error> {
     let settings = container::settings();
@@ -120,12 +116,9 @@ fn stop_services(record: &Record, settings: &Settings) -> Result<(), Error> {
         protocol::ask(&Message::Scan { prunes: true })?;
     }
 
-    let began = Instant::now();
-    loop {
+    waiting::poll(settings.legacy_stop_timeout, || {
         while running.pop_if(|service| served::read_state(service).is_down()).is_some() {}
-        if running.is_empty() || settings.legacy_stop_timeout.is_some_and(|limit| began.elapsed() >= limit) {
-            return Ok(());
-        }
-        thread::sleep((began.elapsed() / 10).clamp(POLL_INTERVAL, MAX_POLL_INTERVAL));
-    }
+        running.is_empty()
+    });
+    Ok(())
 }

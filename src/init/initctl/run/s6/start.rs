@@ -3,6 +3,8 @@
 use std::env;
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, DirBuilder};
+use std::io;
+use std::os::fd::{IntoRawFd, RawFd};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::DirBuilderExt;
 use std::os::unix::process::CommandExt;
@@ -11,11 +13,10 @@ use std::process::{self, Command};
 
 use log::warn;
 use nix::sys::stat::{Mode, umask};
-use nix::unistd::{AccessFlags, access, geteuid};
+use nix::unistd::{AccessFlags, access, dup, geteuid};
 
 use super::container::{HALT_NAMES, first_settings};
 use super::disk::{self, Disk, failure, refusal};
-use super::protocol;
 use crate::exit_code::{CONFIGURATION, Error, FAILURE};
 use crate::output::print_ok;
 use crate::run::init_program::{self, find_program, unable};
@@ -28,6 +29,7 @@ use import::s6::paths::{
     WORKING_DIRECTORY,
 };
 use import::s6::{self, COMMAND, CommandRole, Files, Record, Settings, translate};
+use sys::program::arguments;
 use units::logs::syslog;
 
 /// Is set once s6-overlay's `preinit` has run.
@@ -52,9 +54,9 @@ pub(crate) fn split_command(mut arguments: Vec<OsString>) -> (Vec<OsString>, Vec
     let mut end = tree + 1;
     while let Some(word) = arguments.get(end).and_then(|word| word.to_str()) {
         match word {
-            "--budget" => end += 2,
+            "--budget" | "--only" => end += 2,
             "--help" => end += 1,
-            _ if word.starts_with("--budget=") => end += 1,
+            _ if word.starts_with("--budget=") || word.starts_with("--only=") => end += 1,
             _ => break,
         }
     }
@@ -128,8 +130,9 @@ fn prepare(root: &Path, budget: Option<String>, command: &[OsString]) -> Result<
         None => Some(translate(&Disk, &empty, &settings, &path).map_err(refusal)?),
     };
 
-    if protocol::is_served() {
-        return Err(Error::new(FAILURE, format!("unable to use {STATE}: another `initctl run` uses it")));
+    if disk::fifo_writer(SCAN_CONTROL).is_ok() {
+        let cause = "s6-overlay's /init or another `initctl run` supervises it; use this command as the entrypoint";
+        return Err(Error::new(FAILURE, format!("unable to use {SCAN}: {cause}")));
     }
     require_writable_run(&initctl, &path)?;
     umask(Mode::S_IWGRP | Mode::S_IWOTH);
@@ -143,11 +146,18 @@ fn prepare(root: &Path, budget: Option<String>, command: &[OsString]) -> Result<
     init.arg("--units").arg(disk::table_path()).arg("--log-level").arg(log_level(&settings));
     init_program::set_budget(&mut init, budget, true);
     if !command.is_empty() {
-        init.args(["--", &initctl, COMMAND, "command"]).args(command);
+        let stdout = keep_stdout().map_err(failure("duplicate", "stdout"))?;
+        init.args(["--", &initctl, COMMAND, "command", &stdout.to_string()]).args(command).stdout(io::stderr());
     }
     spare_logs::provide(&mut init, Path::new(PRIVATE));
     init.env("PATH", path).env("PWD", &context.directory).env(syslog::DISABLING_VARIABLE, "1").env_remove(PREINIT_MARK);
     Ok(init)
+}
+
+/// Returns a copy of stdout, which PID 1 passes on to the command alone. A unit's log mixes both of its streams, so it
+/// would spoil the file of `docker run IMAGE pg_dump >FILE`.
+fn keep_stdout() -> io::Result<RawFd> {
+    Ok(dup(io::stdout())?.into_raw_fd())
 }
 
 /// The level of PID 1's messages. At `info` it tells of each restart, on which s6 is silent.
@@ -169,7 +179,7 @@ fn require_writable_run(initctl: &str, path: &str) -> Result<(), Error> {
     let has_preinit = Disk.is_executable(SUEXEC) && Disk.is_executable(PREINIT);
     if process::id() == 1 && may_gain_privileges && has_preinit && env::var_os(PREINIT_MARK).is_none() {
         let mut suexec = Command::new(SUEXEC);
-        suexec.args([&format!(" {PREINIT}"), "", initctl]).args(env::args_os().skip(1));
+        suexec.args([&format!(" {PREINIT}"), "", initctl]).args(arguments::all().iter().skip(1));
         return Err(failure("execute", SUEXEC)(suexec.env("PATH", path).env(PREINIT_MARK, "1").exec()));
     }
 

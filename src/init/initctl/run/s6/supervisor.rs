@@ -18,6 +18,7 @@ use super::disk::{self, Disk, failure, refusal};
 use super::protocol::{self, Message, Outcome};
 use super::requests::Requests;
 use super::served::Served;
+use super::waiting::IDLE_TIME;
 use super::{container, leftovers};
 use crate::exit_code::{Error, FAILURE, OK};
 use import::host::join;
@@ -32,8 +33,6 @@ use sys::socket::passed_fds;
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(5);
 /// A message has one path.
 const MAX_MESSAGE_BYTES: usize = 16 << 10;
-/// The time without an event after which unused memory is returned.
-const IDLE_TIME: Duration = Duration::from_millis(100);
 
 struct Supervisor {
     /// First the services of the database, in its order.
@@ -69,8 +68,10 @@ pub(super) fn run() -> Result<u8, Error> {
 
     supervisor.serve(&listener, &signals);
     let Supervisor { mut requests, services, .. } = supervisor;
-    let status = requests.current()?;
-    if status.goal.is_none() {
+    // In a shutdown, PID 1 delays its document. The leftovers have to end even if it cannot write one.
+    drop(requests.refresh());
+    let status = requests.status()?;
+    if !requests.is_shutdown {
         return Ok(OK);
     }
 
