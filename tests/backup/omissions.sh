@@ -177,11 +177,12 @@ new_container() {
 }
 
 # `in_k3s_container COMMAND [WRAPPER...]` runs COMMAND behind the entrypoint of the image with k3s, on a new layer. $root
-# is the volume, and the owner has mounted `own` on /srv and below /mnt.
+# is the volume, the owner has mounted `own` on /srv and below /mnt, and the image has a directory of a user.
 in_k3s_container() {
     local layer
     layer=$(mktemp -d "$work/layer.XXXX") || return
     cp "$here/../../images/keep-directories" "$layer" || return
+    install -d -o 7 -g 8 -m 750 "$layer/data" "$layer/data/app" || return
     # shellcheck disable=SC2016 # the inner shell expands them
     unshare --mount bash -ec 'mount --bind "$0" "$0"; cd "$0"; mkdir -p old usr proc dev run var srv "mnt/a share"
         mount --rbind /usr usr; ln -s usr/{bin,lib,lib64} .; mount -t proc proc proc; touch dev/null
@@ -193,6 +194,7 @@ kept_directories() {
     put own mine || return
     in_k3s_container 'touch /{data,home,mnt,opt}/one' || return
     in_k3s_container 'cat /{data,home,mnt,opt}/one /srv/file "/mnt/a share/file"' || return
+    says '7:8:750 7:8:750' in_k3s_container 'stat -c %u:%g:%a /data /data/app | xargs' || return
     says 'warning: /mnt is not on the volume' \
         in_k3s_container 'cat /{data,home,opt}/one /srv/file "/mnt/a share/file"' setpriv --bounding-set=-sys_admin
 }
