@@ -198,9 +198,10 @@ while True: page[:1] = os.read(orders, 2)[:1]' &
     done
 }
 
-# Kills the backup as soon as it has stopped the pod. Only shell builtins are fast enough for that.
-killed_in_the_pause() {
-    local writer backup state commits
+# `signal_in_the_pause SIGNAL` starts a backup, and signals it as soon as it has stopped the pod. Only shell builtins are
+# fast enough for that. It sets $backup to the pid.
+signal_in_the_pause() {
+    local writer state
     start_lite delete || return
     writer=$!
     head -c 100M /dev/zero >"$lite/large" || return
@@ -210,10 +211,27 @@ killed_in_the_pause() {
     node-agent --root "$root" backup now &
     backup=$!
     until read -r _ _ state _ <"/proc/$writer/stat" && [ "$state" = t ]; do
-        [ -e /proc/$backup ] || because 'the pod was never paused' || return
+        [ -e "/proc/$backup" ] || because 'the pod was never paused' || return
     done
-    kill -KILL $backup || return
-    wait $backup || true
+    kill -s "$1" "$backup"
+}
+
+# Only the kernel can continue the backup, which then releases the pod.
+stopped_in_the_pause() {
+    local backup commits
+    signal_in_the_pause STOP || return
+    commits=$(wc -l <delete.commits)
+    if ! within "$generous" has_more_commits delete "$commits"; then
+        kill -KILL "$backup"
+        because 'the pod stays paused' || return
+    fi
+    wait "$backup"
+}
+
+killed_in_the_pause() {
+    local backup commits
+    signal_in_the_pause KILL || return
+    wait "$backup" || true
 
     commits=$(wc -l <delete.commits)
     within "$generous" has_more_commits delete "$commits" || because 'the pod stays paused' || return
@@ -282,6 +300,46 @@ many_volumes() {
     [ "$(cat "$storage"/pvc-*/file | xargs)" = 'first first first first first first first second' ]
 }
 
-scenes databases keeps_all_else quiet_file_changes mapped_file killed_in_the_pause no_room begins_no_long_pause \
-    ends_a_long_pause many_volumes
+# The other computer expires the snapshots from before the copy.
+volumes_of_a_copied_disk() {
+    local number
+    for number in {1..5}; do put "$storage/pvc-${number}_default_v$number" first || return; done
+    configure || return
+    succeeds || return
+    cp -a "$root/var/lib/cluster-os" state || return
+    succeeds || return
+
+    cp -a state/. "$root/var/lib/cluster-os" || return
+    rm starts || return
+    says 'a copy of this node' agent backup now || return
+    [ "$(grep -cx backup starts)" = 6 ] || because "restic was started for: $(xargs <starts)"
+}
+
+# A date on which a volume got no snapshot has the one before, also after the retention and on another node.
+unchanged_nights() {
+    local number ago volume date
+    date=$(date -u -d '30 days ago' +%F)
+    for number in {1..5}; do put "$storage/pvc-${number}_default_v$number" first || return; done
+    configure || return
+    for ago in 40 30; do
+        clock "$ago days ago" || return
+        succeeds || return
+    done
+    volume=$(agent backup list --json | jq -r '.backups[].path' | sort | uniq -u | grep -m 1 pvc-) || return
+    put "$volume" second || return
+    clock '20 days ago' || return
+    succeeds || return
+
+    agent restore --volume "default/${volume##*_}" --at "$date" || return
+    has_contents "$volume" first || return
+    computer other || return
+    node=n2 configure || return
+    agent restore --volume "default/${volume##*_}" --from n1 --at "$date" || return
+    has_contents "$volume" first || return
+    restore_onto new --at "$date" || return
+    [ "$(cat "$storage"/pvc-*/file | uniq -c | xargs)" = '5 first' ]
+}
+
+scenes databases keeps_all_else quiet_file_changes mapped_file killed_in_the_pause stopped_in_the_pause no_room \
+    begins_no_long_pause ends_a_long_pause many_volumes volumes_of_a_copied_disk unchanged_nights
 summary

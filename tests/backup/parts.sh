@@ -108,6 +108,85 @@ excluded_files_stay() {
     has_contents "$root/data" film
 }
 
+# The backup is older than the exclusions, so it has former versions of those files.
+excluded_later() {
+    local films
+    mkdir -p "$root/data" "$kept/data" || return
+    mount --bind "$kept/data" "$root/data" || return
+    configure || return
+    put "$photos/films" saved || return
+    put "$kept/data" saved || return
+    night saved || return
+
+    configure '  exclude: [default/photos/films, default/photos/file, /data]' || return
+    for films in "$photos/films" "$root/data"; do
+        put "$films" present || return
+        put "$films/new" present || return
+    done
+    put "$photos" present || return
+    agent restore --volume default/photos || return
+    agent restore --volume /var/kept || return
+    [ "$(cat "$photos/file" {"$photos/films","$root/data"}/{,new/}file | uniq)" = present ]
+}
+
+emptied_directory() {
+    configure || return
+    put "$photos/album" photo || return
+    mkdir "$photos/empty" || return
+    night early || return
+    rm "$photos/album/file" || return
+    night late || return
+    rmdir "$photos/empty" || return
+
+    agent restore --volume default/photos/album || return
+    has_contents "$photos/album" photo || return
+    agent restore --volume default/photos/empty || return
+    [ -d "$photos/empty" ]
+}
+
+missing_disk() {
+    mkdir -p "$root/mnt" "$kept/mnt" || return
+    mount --bind "$kept/mnt" "$root/mnt" || return
+    mount_disk "$root/mnt/media" || return
+    put "$root/mnt/media" film || return
+    configure 'disks: {/mnt/media: {label: media}}' || return
+    agent backup now || return
+    umount "$root/mnt/media" || return
+
+    refuses 'the disk of /mnt/media is missing' agent restore --volume /mnt/media || return
+    refuses 'the disk of /mnt/media is missing' agent restore --volume /mnt/media/file
+}
+
+# The disk has room for the saved files, but not for a copy of each name, and then not for one of the present files.
+little_room() {
+    local name
+    computer small 40m || return
+    configure || return
+    shoot 8M 0 || return
+    for name in {1..9}; do ln "$photos/0.jpg" "$photos/$name.jpg" || return; done
+    truncate -s 15M "$photos/image" || return
+    succeeds || return
+    describe "$photos" >before || return
+
+    downloads_less_than 1 agent restore --volume default/photos || return
+    describe "$photos" | diff before - || return
+    [ "$photos/0.jpg" -ef "$photos/9.jpg" ] || return
+
+    rm -r "$storage/.set-aside" || return
+    head -c 15M /dev/urandom >"$photos/image" || return
+    agent restore --volume default/photos || return
+    describe "$photos" | diff before -
+}
+
+# A source within this one has its copies there while both are saved.
+inner_copies() {
+    configure || return
+    put "$photos/album/.backing-up" copy || return
+    night photo || return
+    ! agent backup list default/photos | grep backing-up || return
+    says 'from the complete backup' agent restore --volume default/photos
+}
+
 link_in_the_way() {
     configure || return
     put "$photos/album" photo || return
@@ -312,7 +391,7 @@ little_memory() {
     night photo || return
     rm "$photos"/*.jpg || return
 
-    # The limit of the rate lets restic run until its first report.
+    # The limit of the rate keeps restic from ending first.
     mkdir -p slow || return
     printf '#!/bin/sh\ncat /proc/self/oom_score_adj >%s\nexec %s --limit-download 1000 "$@"\n' "$work/score" \
         "$(command -v restic)" >slow/restic || return
@@ -328,6 +407,40 @@ little_memory() {
     [ -s "$photos/8.jpg" ]
 }
 
-scenes deleted_file changed_file_and_directory excluded_files_stay link_in_the_way yesterday changed_sparse_file \
-    directory_of_a_dead_machine damaged_nights another_date_after_a_break cut_backups weekly_proof little_memory
+# `limited COMMAND...` becomes COMMAND in a container whose memory cgroup is $cgroup.
+limited() {
+    # shellcheck disable=SC2016 # the inner shell expands them
+    exec unshare --mount sh -ec 'echo $$ >"$0/cgroup.procs"; mount --bind "$0" /sys/fs/cgroup/memory; exec "$@"' "$cgroup" "$@"
+}
+
+# The OOM killer would take the pod, which is larger than restic. The files count as memory, because they are on a tmpfs.
+pod_near_the_limit() {
+    local pod
+    configure || return
+    shoot 10M {1..20} || return
+    succeeds || return
+    rm "$photos"/*.jpg || return
+
+    echo 400M >"$cgroup/memory.limit_in_bytes" || return
+    limited choom -n 1000 -- python3 -c 'import signal; kept = b"x" * (250 << 20); print(flush=True); signal.pause()' >ready &
+    pod=$!
+    within "$generous" test -s ready || return
+    (limited node-agent --root "$root" restore --volume default/photos) 2>said || true
+    grep -x 'oom_kill 0' "$cgroup/memory.oom_control" || because 'the OOM killer has run' || return
+    has "$(<said)" 'less than 64 MiB of memory are left' || return
+
+    end_jobs "$pod"
+    (limited node-agent --root "$root" restore --volume default/photos) || return
+    [ -s "$photos/20.jpg" ]
+}
+
+scenes deleted_file changed_file_and_directory excluded_files_stay excluded_later emptied_directory missing_disk \
+    little_room inner_copies link_in_the_way yesterday changed_sparse_file directory_of_a_dead_machine damaged_nights \
+    another_date_after_a_break cut_backups weekly_proof little_memory
+# With cgroup v2, a cgroup that has processes cannot give a limit to a child.
+cgroup=/sys/fs/cgroup/memory$(sed -n 's/^[0-9]*:memory://p' /proc/self/cgroup)/restore-${work##*.}
+if [ -e "${cgroup%/*}/memory.limit_in_bytes" ] && mkdir "$cgroup"; then
+    scenes pod_near_the_limit
+    rmdir "$cgroup"
+fi
 summary

@@ -60,7 +60,7 @@ sftp() {
     serve_ssh first || return
     new_node || return
     configure || return
-    fails_with 'backup' || return
+    fails_with "refuses this node's SSH key" || return
     authorize || return
     restores_a_deletion || return
 

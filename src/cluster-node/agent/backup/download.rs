@@ -136,10 +136,13 @@ impl Download<'_> {
                 self.take_over(&listing, leftovers)?;
             }
             prepare(restic, &snapshot, fetched)?;
-            sparse = listing.copy_present(target, fetched, Path::new(inner)).map_err(|_| {
+            if let Ok(copies) = listing.copy_present(target, fetched, Path::new(inner)) {
+                sparse = copies;
+            } else {
+                // The present files may take more room than the saved ones, whose holes they have filled.
                 placement::clear_stage_or_warn(fetched);
-                Failure::TooLarge
-            })?;
+                prepare(restic, &snapshot, fetched)?;
+            }
         } else {
             prepare(restic, &snapshot, fetched)?;
         }

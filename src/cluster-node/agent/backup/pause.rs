@@ -10,7 +10,9 @@ use std::time::{Duration, Instant};
 use std::{fs, io, thread};
 
 use nix::sys::ptrace;
-use nix::sys::signal::{SigSet, Signal};
+use nix::sys::signal::{SigEvent, SigSet, SigevNotify, Signal};
+use nix::sys::timer::{Expiration, Timer, TimerSetTimeFlags};
+use nix::time::ClockId;
 use nix::unistd::Pid;
 
 use super::users;
@@ -36,7 +38,12 @@ pub(super) fn too_long() -> io::Error {
 
 /// Runs `work` while the writers of `directories` are paused.
 pub(super) fn during<T>(directories: &[&Path], work: impl FnOnce(&Pause) -> io::Result<T>) -> io::Result<T> {
-    // Ctrl-Z would stop the thread that watches the deadline. That thread inherits the mask.
+    // SIGSTOP would stop the thread that watches the deadline, so the kernel continues this process then.
+    let resume = SigEvent::new(SigevNotify::SigevSignal { signal: Signal::SIGCONT, si_value: 0 });
+    let mut timer = Timer::new(ClockId::CLOCK_MONOTONIC, resume)?;
+    timer.set(Expiration::OneShot(MAX_PAUSE.into()), TimerSetTimeFlags::empty())?;
+
+    // Ctrl-Z waits for the end of the pause. The new thread inherits the mask.
     let terminal_stop = SigSet::from(Signal::SIGTSTP);
     terminal_stop.thread_block()?;
 

@@ -337,8 +337,8 @@ pub(super) fn replace(fetched: &Path, inner: &Path, target: &Path) -> io::Result
     Ok(aside)
 }
 
-/// Returns the path `inner`, which backups leave out, from the former files in `aside` to `target`. It stays if the
-/// backup had files there.
+/// Returns the path `inner`, which backups leave out, from the former files in `aside` to `target`. If the backup
+/// is older than the exclusion, its files of that path are set aside instead.
 pub(super) fn take_back(aside: &Path, target: &Path, inner: &Path) -> io::Result<()> {
     let (mut from, mut to) = (aside.to_owned(), target.to_owned());
     if aside.join(inner).symlink_metadata().is_err() {
@@ -360,9 +360,16 @@ pub(super) fn take_back(aside: &Path, target: &Path, inner: &Path) -> io::Result
         }
     }
 
-    let to = target.join(inner);
-    if !has_any_file(&to).unwrap_or(true) {
-        merge(&aside.join(inner), &to)?;
+    let (from, to) = (aside.join(inner), target.join(inner));
+    // A file has no entries to read.
+    let has_files = |path: &Path| has_any_file(path).unwrap_or(true);
+    if !has_files(&to) {
+        merge(&from, &to)?;
+    } else if has_files(&from) && to.symlink_metadata()?.is_dir() && Obstacles::block(&to)? {
+        move_aside(&to, aside)?;
+        merge(&from, &to)?;
+    } else if has_files(&from) {
+        rename::exchange(&from, &to)?;
     }
     sync(target)
 }

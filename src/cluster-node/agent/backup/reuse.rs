@@ -3,7 +3,7 @@
 //! restic compares each file of the stage with the snapshot, and downloads only the chunks that differ. It leaves other
 //! files alone, so a stage must never have a name that its snapshot lacks.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::fs::{self, File, Metadata};
 use std::io;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
@@ -61,6 +61,11 @@ impl Listing {
         self.is_whole && self.entries.is_empty()
     }
 
+    /// Whether it has only directories.
+    pub(super) fn lacks_files(&self) -> bool {
+        self.is_whole && self.bytes == 0 && self.entries.values().all(|it| it.kind == EntryKind::Directory)
+    }
+
     /// Makes the `leftover` of another restore the stage `fetched`, which does not exist yet. `inner` is the listed path.
     pub(super) fn take_over(&self, leftover: &Path, fetched: &Path, inner: &Path) -> io::Result<()> {
         self.prune(leftover, Path::new(""), inner)?;
@@ -95,8 +100,10 @@ impl Listing {
         let mut sparse = SparseCopies::default();
         let Ok(device) = present.symlink_metadata().map(|it| it.dev()) else { return Ok(sparse) };
 
-        let mut pending = vec![(present.to_owned(), inner.to_owned())];
-        while let Some((from, relative)) = pending.pop() {
+        // Of several names of one file, restic fills the first in this order, and links the others to it.
+        let mut pending = BTreeSet::from([(present.to_owned(), inner.to_owned())]);
+        let mut linked = HashSet::new();
+        while let Some((from, relative)) = pending.pop_first() {
             let Ok(found) = from.symlink_metadata() else { continue };
             let entry = self.entries.get(&relative);
             let is_directory = relative == inner || entry.is_some_and(|it| it.kind == EntryKind::Directory);
@@ -105,6 +112,9 @@ impl Listing {
             }
 
             let Some(entry) = entry.filter(|it| it.kind == EntryKind::File && found.is_file()) else { continue };
+            if found.nlink() > 1 && !linked.insert(found.ino()) {
+                continue;
+            }
             let to = fetched.join(&relative);
             let is_unchanged = looks_like(&found, entry);
 

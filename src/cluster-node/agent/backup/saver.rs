@@ -57,8 +57,9 @@ impl<'a> Member<'a> {
     pub(super) fn new(source: &'a Source, before: Contents, earlier: &Line<'a>, is_due: bool) -> Member<'a> {
         let last = earlier.snapshots.iter().copied().rfind(|it| it.kind.has_data());
         let complete = earlier.snapshots.iter().copied().rfind(|it| it.kind == Kind::Complete);
-        let is_last_complete = earlier.snapshots.last().is_some_and(|it| it.kind == Kind::Complete);
-        Member { source, before, last, complete, is_due: is_due || !is_last_complete }
+        // A snapshot from before this disk was copied belongs to the other computer, whose retention removes it.
+        let may_stand = |it: &&Snapshot| it.kind == Kind::Complete && it.node_id == earlier.node_id;
+        Member { source, before, last, complete, is_due: is_due || !earlier.snapshots.last().is_some_and(may_stand) }
     }
 
     fn walk(&self) -> Contents {

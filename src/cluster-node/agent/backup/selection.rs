@@ -49,7 +49,8 @@ impl<'a> Selector<'a> {
         Ok(Selector { paths, config, repository, all, own_id, writer })
     }
 
-    /// Selects the backup of `name`. For a path within a source, that is the last backup that has it.
+    /// Selects the backup of `name`. For a path within a source, that is the last backup with files there,
+    /// or else the last one with that directory.
     pub(crate) fn select(&self, restic: &Restic, name: &str, at: &At) -> base::Result<Selection<'_>> {
         let Part { source, inner } = self.split(name);
         let present = present_directory(self.paths, self.config, &source)?;
@@ -75,11 +76,19 @@ impl<'a> Selector<'a> {
         if !matches!(at, At::Id(_)) {
             candidates.extend(copies.earlier_copies(snapshot).filter(|it| it.kind.has_data()).take(MAX_SEARCHED - 1));
         }
+        let mut found = None;
         for &snapshot in &candidates {
             let listing = Listing::of(restic, snapshot, &inner)?;
-            if !listing.is_empty() {
-                return Ok(Selection { snapshot, inner, copies, present, listing: Some(listing) });
+            if !listing.lacks_files() {
+                found = Some((snapshot, listing));
+                break;
             }
+            if found.is_none() && !listing.is_empty() {
+                found = Some((snapshot, listing));
+            }
+        }
+        if let Some((snapshot, listing)) = found {
+            return Ok(Selection { snapshot, inner, copies, present, listing: Some(listing) });
         }
 
         let others =

@@ -57,14 +57,15 @@ pub(super) struct Tree {
 /// What a walk leaves out, and what it calls for the rest.
 struct Rules<'a> {
     excluded: &'a [PathBuf],
-    skips_caches: bool,
+    /// Whether caches and all [`COPIES`] are left out.
+    is_for_backup: bool,
     visit: Visitor<'a>,
 }
 
 impl Tree {
     /// Walks `top`, except for the directories of restores in it.
     pub(super) fn of(top: &Path) -> Tree {
-        Tree::walk(top, &mut Rules { excluded: &[], skips_caches: false, visit: &mut |_, _| {} })
+        Tree::walk(top, &mut Rules { excluded: &[], is_for_backup: false, visit: &mut |_, _| {} })
     }
 
     /// Walks what a backup of `top` has. `excluded` is relative to `top`.
@@ -75,7 +76,7 @@ impl Tree {
     /// Like [`Tree::saved`], and calls `visit` for `top`, each entry and each border, with the path relative to `top`. A
     /// directory precedes its entries.
     pub(super) fn visiting(top: &Path, excluded: &[PathBuf], visit: Visitor) -> Tree {
-        Tree::walk(top, &mut Rules { excluded, skips_caches: true, visit })
+        Tree::walk(top, &mut Rules { excluded, is_for_backup: true, visit })
     }
 
     fn walk(top: &Path, rules: &mut Rules) -> Tree {
@@ -87,7 +88,7 @@ impl Tree {
         let mut pending = vec![(top.to_owned(), found)];
         while let Some((directory, found)) = pending.pop() {
             // The times of a cache change with its entries, so only its tag counts.
-            if rules.skips_caches && is_cache(&directory) {
+            if rules.is_for_backup && is_cache(&directory) {
                 let path = directory.join(CACHE_TAG);
                 if let Ok(tag) = path.symlink_metadata() {
                     (rules.visit)(path.strip_prefix(top).unwrap_or(&path), &tag);
@@ -122,7 +123,7 @@ impl Tree {
         let excluded_here = rules.excluded.iter().filter(|path| path.parent() == Some(inner));
         let mut skipped = Vec::from_iter(excluded_here.filter_map(|path| path.file_name()));
         // The copies of a source that lies within this one may be at any depth.
-        skipped.push(OsStr::new(COPIES));
+        skipped.extend(rules.is_for_backup.then_some(OsStr::new(COPIES)));
         if directory == top {
             skipped.extend(OF_RESTORES.map(OsStr::new));
         }

@@ -73,7 +73,10 @@ pub(crate) fn volume(paths: &Paths, config: &Config, settings: Settings, request
         }
         None => Target::in_place(paths, config, &selection)?,
     };
-    sources::require_disk(paths, config, &target.path)?;
+    // The mount point of a missing disk may also be reached through the kept directories.
+    for path in mount_table::aliases(&mount_table::own(), &target.path) {
+        sources::require_disk(paths, config, &path)?;
+    }
     target.require_free()?;
 
     let mut may_displace = request.to.is_none() && (request.is_confirmed || selector.is_own(selection.snapshot));

@@ -192,7 +192,8 @@ impl Omissions {
 
         if !self.left_out.is_empty() {
             let text = format!("no backup has {}", listed(&self.left_out));
-            let remedy = "add it to backup.disks, or save it in another way and add it to backup.exclude";
+            let remedy =
+                "add it to backup.disks if it is a directory, or save it in another way and add it to backup.exclude";
             all.push(event("left-out", &self.left_out, text, remedy));
         }
 

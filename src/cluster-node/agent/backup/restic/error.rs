@@ -22,6 +22,8 @@ pub(crate) enum Error {
     /// The server cannot be reached, for this cause.
     Absent(String),
     RefusedLogin,
+    /// The server of SFTP does not accept this node's key.
+    RefusedKey,
     /// The server of SFTP has another host key than the one in this file.
     OtherHostKey(PathBuf),
     FullServer,
@@ -60,6 +62,11 @@ impl fmt::Display for Error {
             Error::Silent => write!(out, "the server of backup.to cannot be used: it does not answer"),
             Error::Absent(cause) => write!(out, "the server of backup.to cannot be used: {cause}"),
             Error::RefusedLogin => write!(out, "the server of backup.to refuses its user and password; correct them"),
+            Error::RefusedKey => write!(
+                out,
+                "the server of backup.to refuses this node's SSH key; add the one of 'node-agent backup status' to the \
+                 user's authorized_keys"
+            ),
             Error::OtherHostKey(file) => write!(
                 out,
                 "the server of backup.to has another SSH host key than before; if you have reinstalled it, type: rm {}",

@@ -19,8 +19,7 @@ use log::warn;
 use serde::Deserialize;
 
 use super::lock::Lock;
-use super::memory;
-use super::placement::OF_RESTORES;
+use super::placement::{COPIES, OF_RESTORES};
 use base::UnixTime;
 use base::logging::reason;
 use base::text::number;
@@ -206,6 +205,8 @@ impl<'a> Restic<'a> {
         options.extend(request.time.map(|time| format!("--time={}", date::format(time).replace('T', " "))));
         let excluded = request.excluded.iter().map(PathBuf::as_path).chain(OF_RESTORES.map(Path::new));
         options.extend(excluded.map(|inner| format!("--exclude={}", pattern(&Path::new(request.path).join(inner)))));
+        // The copies of a source that lies within this one may be at any depth.
+        options.push(format!("--exclude={}/**/{COPIES}", pattern(Path::new(request.path))));
 
         let mut arguments = vec!["backup", "--retry-lock=1m", "--one-file-system", "--exclude-caches", "--no-scan"];
         arguments.extend(options.iter().map(String::as_str));
@@ -292,12 +293,7 @@ impl<'a> Restic<'a> {
 
         let mut last_report = Report::default();
         let finished = self.start(&arguments).and_then(|child| {
-            let pid = child.id();
-            // restic reports its progress each second.
-            self.finish(child, Timeout::None, &mut |line| {
-                memory::kill_if_short(pid);
-                follow_restore(&line, &mut last_report, progress);
-            })
+            self.finish(child, Timeout::LowMemory, &mut |line| follow_restore(&line, &mut last_report, progress))
         });
         let (result, errors) = match finished {
             Ok(ending) => (ending.result, ending.errors),

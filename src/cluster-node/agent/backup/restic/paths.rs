@@ -2,12 +2,8 @@
 
 use super::error::Error;
 use super::process::{Restic, Timeout};
-use crate::backup::memory;
 use upkeep::backup::copy::Snapshot;
 use upkeep::backup::listing::Entry;
-
-/// The caller may keep the entries, so the free memory is checked after this many.
-const ENTRIES_PER_CHECK: u64 = 4096;
 
 impl Restic<'_> {
     /// Passes the entries of `snapshot` at and below `inner` to `visit`, parents first. At a damaged directory the
@@ -16,22 +12,18 @@ impl Restic<'_> {
         let source = format!("{}:{}", snapshot.id, snapshot.path);
         let filter = format!("/{inner}");
 
-        let mut count = 0_u64;
+        let mut has_entries = false;
         let child = self.start(&["ls", "--no-lock", "--recursive", &source, &filter])?;
-        let pid = child.id();
-        let finished = self.finish(child, Timeout::None, &mut |line| {
+        let finished = self.finish(child, Timeout::LowMemory, &mut |line| {
             if let Some(entry) = Entry::parse(&line) {
-                count += 1;
-                if count.is_multiple_of(ENTRIES_PER_CHECK) {
-                    memory::kill_if_short(pid);
-                }
+                has_entries = true;
                 visit(entry);
             }
         });
 
         match finished {
             // `finish` has turned the cache off, so this repeats the command only once.
-            Err(Error::Cache) if count == 0 => self.list(snapshot, inner, visit),
+            Err(Error::Cache) if !has_entries => self.list(snapshot, inner, visit),
             Err(error) => Err(error),
             Ok(ending) => ending.result.map_err(|error| ending.errors.disconnection.map_or(error, Error::Absent)),
         }

@@ -18,6 +18,7 @@ use super::error::Error;
 use super::ssh_client::SshClient;
 use super::stderr::{Complaint, Errors};
 use crate::backup::lock::Lock;
+use crate::backup::memory;
 use base::logging::reason;
 use base::text::printable;
 use config::backup::Destination;
@@ -53,6 +54,8 @@ pub(crate) struct Restic<'a> {
 pub(super) enum Timeout {
     /// [`OPEN_TIMEOUT`], or until the server has failed several requests.
     Short,
+    /// Until the node is short of memory.
+    LowMemory,
     None,
 }
 
@@ -165,9 +168,7 @@ impl Restic<'_> {
         if let Some(client) = SshClient::of(&self.settings.backup.to, self.home()) {
             match result {
                 Ok(()) if errors.has_new_host_key => client.store_host_key(),
-                Err(Error::Failed(_)) if errors.has_no_session && client.meets_other_host_key() => {
-                    result = Err(Error::OtherHostKey(client.known_hosts()));
-                }
+                Err(Error::Failed(_)) if errors.has_no_session => result = client.key_error().map_or(result, Err),
                 _ => {}
             }
         }
@@ -202,16 +203,26 @@ impl Restic<'_> {
         // With SFTP, stderr also has the messages of dbclient, which are not failed requests.
         let counts_errors = timeout == Timeout::Short && !matches!(self.settings.backup.to, Destination::Sftp { .. });
         let mut errors = Errors::default();
+        let mut memory_checked = Instant::now();
 
         loop {
+            if timeout == Timeout::LowMemory && memory_checked.elapsed() >= memory::CHECK_INTERVAL {
+                if memory::is_short() {
+                    return Err(Error::Killed);
+                }
+                memory_checked = Instant::now();
+            }
+
             let line = match timeout {
                 Timeout::Short => lines.recv_timeout(deadline.saturating_duration_since(Instant::now())),
+                Timeout::LowMemory => lines.recv_timeout(memory::CHECK_INTERVAL),
                 Timeout::None => lines.recv().map_err(RecvTimeoutError::from),
             };
             match line {
                 Ok(Line::Output(line)) => output(line),
                 Ok(Line::Error(line)) => self.add_error(line, &mut errors)?,
                 Err(RecvTimeoutError::Disconnected) => return Ok(errors),
+                Err(RecvTimeoutError::Timeout) if timeout == Timeout::LowMemory => {}
                 Err(RecvTimeoutError::Timeout) if counts_errors && errors.lines > 0 => break,
                 Err(RecvTimeoutError::Timeout) => return Err(Error::Silent),
             }

@@ -7,11 +7,13 @@ use std::time::{Duration, Instant};
 
 use log::warn;
 
+use super::error::Error;
 use config::backup::Destination;
 use node::run;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 const OTHER_HOST_KEY: &str = "host key mismatch";
+const REFUSED_KEY: &str = "No auth methods could be used";
 
 pub(super) struct SshClient<'a> {
     login: &'a str,
@@ -39,7 +41,7 @@ impl<'a> SshClient<'a> {
         format!("dbclient -y '{}'", self.arguments().join("' '"))
     }
 
-    pub(super) fn known_hosts(&self) -> PathBuf {
+    fn known_hosts(&self) -> PathBuf {
         self.home.join(".ssh/known_hosts")
     }
 
@@ -56,11 +58,15 @@ impl<'a> SshClient<'a> {
         output.ok().flatten().map(|output| output.err).unwrap_or_default()
     }
 
-    /// Whether the server has another key than the stored one. restic often exits before it has passed that message on.
-    pub(super) fn meets_other_host_key(&self) -> bool {
+    /// Why no session begins, if a key is the cause. restic often exits before it has passed that message on.
+    pub(super) fn key_error(&self) -> Option<Error> {
         let mut command = Command::new("dbclient");
         command.arg("-y");
-        self.knows_the_host() && self.connect(command, "").contains(OTHER_HOST_KEY)
+        let said = self.connect(command, "");
+        if said.contains(OTHER_HOST_KEY) {
+            return Some(Error::OtherHostKey(self.known_hosts()));
+        }
+        said.contains(REFUSED_KEY).then_some(Error::RefusedKey)
     }
 
     /// The dbclient of Debian 12 stores no key that -y has accepted, and so would accept any server. It stores one that
