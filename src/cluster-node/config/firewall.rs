@@ -104,12 +104,16 @@ pub(super) fn lacks_value(field: &Field) -> bool {
 /// missing, misspelt, or wrongly indented, and so may the section.
 fn misplaced_list<'a>(root: &Field<'a>) -> Option<Field<'a>> {
     let children = |field: &Field<'a>| Vec::from_iter(field.entries().iter().map(|entry| field.child(&entry.key)));
-    let section = root.child("firewall");
+    let near = |field: &Field<'a>, keys: &[&str]| {
+        let entry = field.entries().iter().find(|entry| nearest(&entry.key, keys.iter().copied()).is_some());
+        entry.map(|entry| field.child(&entry.key))
+    };
+    let section = near(root, &["firewall"]).unwrap_or_else(|| root.child("firewall"));
     if section.entries().is_empty() && section.items().iter().filter_map(Field::scalar).any(has_ports) {
         return Some(section);
     }
-    if let Some(entry) = section.entries().iter().find(|entry| nearest(&entry.key, ["allow"]).is_some()) {
-        return Some(section.child(&entry.key));
+    if let Some(list) = near(&section, &["allow", "ports", "open"]) {
+        return Some(list);
     }
 
     // These maps take any key.
@@ -276,6 +280,8 @@ mod tests {
     fn a_misspelt_or_misplaced_list_still_closes_the_other_ports() {
         for text in [
             "firewall:\n  alow: [2222]\n",
+            "firewall: {ports: [2222]}\n",
+            "Firewall: {Allow: [2222]}\n",
             "firewall: [2222]\n",
             "firewall: 2222\n",
             "firewal:\n  allow: [2222]\n",

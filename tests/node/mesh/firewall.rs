@@ -447,6 +447,7 @@ fn containers_and_trusted_interfaces_keep_working() {
     let (running, neighbour) = start_node("firewall: {allow: 8080, trust: virbr*}\n");
     let host = &running.node.namespace;
     let mesh = at(running.node.address, 9);
+    wait_until("the status names them", EVENTUALLY, || running.cli(&["status"]).1.contains("; not filtered on virbr*"));
 
     for (name, network) in [("docker0", "172.17.0"), ("br-0123456789ab", "172.18.0"), ("virbr0", "172.19.0")] {
         let container = bridged(host, name, network);
@@ -595,6 +596,7 @@ fn a_neighbour_cannot_slip_through_a_restart() {
 
     let arrived = receive(|| sink.recv(&mut [0; 8]));
     assert!(arrived.is_err(), "a datagram has arrived: {arrived:?}");
+    kit::assert_contains(running.cli(&["wg0", "--remove-firewall"]).2, "the mesh is up");
     assert_eq!(running.cli(&["wg0", "--down"]).0, Some(0));
     assert_eq!(running.cli(&["wg0", "--remove-firewall"]).0, Some(0));
     assert_eq!(sh(&running.node.namespace, "nft list tables"), "");

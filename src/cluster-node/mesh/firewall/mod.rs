@@ -58,6 +58,11 @@ impl Policy {
         Some(listed)
     }
 
+    /// The entries of `trust`, as the owner has written them.
+    pub fn trusted(&self) -> Vec<String> {
+        self.trust.iter().map(ToString::to_string).collect()
+    }
+
     /// Whether `allow` has this TCP port.
     pub fn lists(&self, port: u16) -> bool {
         self.allow.iter().flatten().any(|ports| ports.includes(port, Protocol::Tcp))

@@ -70,6 +70,11 @@ pub fn open_ports(allow: &[Ports]) -> String {
     format!("open ports: {listed}gossip, WireGuard")
 }
 
+/// The clause that follows [`open_ports`] if the owner trusts interfaces.
+pub fn unfiltered(trusted: &[String]) -> String {
+    if trusted.is_empty() { String::new() } else { format!("; not filtered on {}", trusted.join(", ")) }
+}
+
 /// Why a text is not a range of ports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NotPorts {

@@ -14,6 +14,15 @@ pub enum Interface {
     Prefixed(String),
 }
 
+impl std::fmt::Display for Interface {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Interface::Named(name) => f.write_str(name),
+            Interface::Prefixed(prefix) => write!(f, "{prefix}*"),
+        }
+    }
+}
+
 impl Interface {
     /// The interface `text`. As in nftables, a final `*` makes it a prefix.
     pub fn pattern(text: &str) -> Interface {

@@ -33,6 +33,7 @@ impl Plan {
             ports_closed: false,
             kubernetes: if host.is_shut() { Kubernetes::Shut } else { Kubernetes::AsConfigured },
             closed: if host.is_shut() { KUBERNETES_PORTS.into() } else { Vec::new() },
+            trust: Vec::new(),
             cause: None,
             mistakes: file.mistakes_in(Part::Firewall).iter().map(ToString::to_string).collect(),
             rules: 0,
@@ -42,6 +43,7 @@ impl Plan {
 
         plan.status.mesh = if host.address.is_some() { Mesh::Closed } else { Mesh::Absent };
         plan.status.allow = policy.listed(host);
+        plan.status.trust = policy.trusted();
         plan.status.ports_closed = policy.allow.is_some();
         if !host.is_shut() {
             plan.status.closed = policy.closed_kubernetes_ports(host);

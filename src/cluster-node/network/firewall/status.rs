@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::nftables::Nftables;
 use mesh::firewall::Kubernetes;
-use mesh::firewall::ports::{Ports, Protocol, open_ports};
+use mesh::firewall::ports::{Ports, Protocol, open_ports, unfiltered};
 use node::Paths;
 use node::files;
 use node::files::json::JsonFile;
@@ -27,6 +27,9 @@ pub struct Status {
     /// The ports of Kubernetes that are closed.
     #[serde(default)]
     pub closed: Vec<u16>,
+    /// The interfaces of `firewall.trust`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub trust: Vec<String>,
     /// Why the kernel does not have all rules, with advice.
     pub cause: Option<String>,
     /// The mistakes in `firewall:`.
@@ -115,7 +118,7 @@ impl Status {
             (_, None) => format!("; closed ports: {closed}; other ports are not filtered"),
         };
 
-        let mut state = format!("{mesh}{ports}");
+        let mut state = format!("{mesh}{ports}{}", unfiltered(&self.trust));
         if is_shut {
             state += &format!("; Kubernetes is shut after an expulsion, which closes {closed}");
         }
@@ -147,8 +150,8 @@ mod tests {
     fn the_status_is_unhealthy_only_if_a_configured_port_list_is_not_applied() {
         let status = |mesh, allow: bool, ports_closed| {
             let allow = allow.then(|| vec![Ports::SSH]);
-            let (kubernetes, closed) = (Kubernetes::AsConfigured, Vec::new());
-            Status { mesh, allow, ports_closed, kubernetes, closed, cause: None, mistakes: Vec::new(), rules: 0 }
+            let (kubernetes, closed, trust) = (Kubernetes::AsConfigured, Vec::new(), Vec::new());
+            Status { mesh, allow, ports_closed, kubernetes, closed, trust, cause: None, mistakes: Vec::new(), rules: 0 }
         };
 
         // The arguments of `status`: the mesh, whether node.yaml has a list of ports, and whether the others are

@@ -94,9 +94,15 @@ pub(super) fn lock(paths: &Paths) -> Option<File> {
     Some(file)
 }
 
-/// Deletes all tables and the status, for a host that is no longer a node. The agent restores them if it runs.
+/// Deletes all tables and the status, for a host that is no longer a node. Fails while it has its interface, whose
+/// rules the agent would restore.
 pub fn remove(paths: &Paths) -> base::Result<()> {
     let _lock = lock(paths);
+    if Status::recorded(paths).is_some_and(|status| status.mesh == Mesh::Closed)
+        && configured(paths).is_some_and(|file| has_interface(paths, &file))
+    {
+        base::bail!("the mesh is up; first stop the node and its wg0, or set 'firewall: false' in node.yaml");
+    }
     delete_other_tables();
     if let Err(error) = Nftables::open().and_then(|nftables| delete(&nftables))
         && Status::recorded(paths).is_none_or(|status| status.rules > 0)

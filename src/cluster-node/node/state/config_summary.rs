@@ -8,7 +8,7 @@ use crate::{Failure, files};
 use base::logging::reason;
 use config::NodeYaml;
 use mesh::firewall::Policy;
-use mesh::firewall::ports::{Protocol, open_ports};
+use mesh::firewall::ports::{Protocol, open_ports, unfiltered};
 
 /// Reads a node.yaml that the user knows as `name`.
 pub fn read_all(name: &str, stream: impl Read) -> Result<Zeroizing<Vec<u8>>, Failure> {
@@ -24,7 +24,9 @@ pub fn unreadable(name: &str, error: &io::Error) -> Failure {
 pub fn summary(name: &str, file: &NodeYaml) -> String {
     let firewall = match &file.firewall.policy {
         None => "firewall: off, so the mesh is open to the neighbours of this host\n".to_owned(),
-        Some(Policy { allow: Some(allow), .. }) => format!("firewall: {}\n", open_ports(allow)),
+        Some(policy @ Policy { allow: Some(allow), .. }) => {
+            format!("firewall: {}{}\n", open_ports(allow), unfiltered(&policy.trusted()))
+        }
         Some(Policy { allow: None, .. }) => String::new(),
     };
     let warnings: String = warnings(file).map(|line| line + "\n").collect();

@@ -3,12 +3,12 @@
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 use serde::Serialize;
-use serde_json::Value;
+use serde_json::{Value, json};
 use zeroize::Zeroizing;
 
 use config::auth_key::AuthKey;
-use config::{Config, inherited};
-use k3s_policy::configuration::ExtraConfig;
+use config::{Config, NodeYaml, inherited};
+use k3s_policy::configuration::{API_PORT, ExtraConfig};
 use k3s_policy::{Role, cluster_settings};
 
 const HEADER: &str = "\
@@ -127,6 +127,12 @@ impl Invitation {
         self.roles.as_ref()?.capabilities.as_ref()
     }
 
+    /// Whether `firewall.allow` opens the API. No variable carries that list.
+    fn lists_api(&self) -> bool {
+        let file = NodeYaml::parse(json!({"firewall": self.firewall}).to_string().as_bytes());
+        file.firewall.policy.is_some_and(|policy| policy.lists(API_PORT))
+    }
+
     /// The text of node.yaml, whose values cluster.yaml may override. `version` is the version of this machine's
     /// cluster.yaml.
     pub(super) fn yaml(&self, version: Option<&str>) -> base::Result<Zeroizing<String>> {
@@ -164,7 +170,7 @@ impl Invitation {
         if self.capabilities().is_some_and(|all| all.ephemeral) {
             rest += "NODE_EPHEMERAL=true\n";
         }
-        if self.capabilities().is_some_and(|all| all.open_api) {
+        if self.capabilities().is_some_and(|all| all.open_api) || (virtual_ip.is_some() && self.lists_api()) {
             rest += "NODE_OPEN_API=true\n";
         }
         if let Some(address) = virtual_ip {
@@ -245,6 +251,18 @@ k3s:
         assert_eq!(NodeYaml::parse(yaml.as_bytes()).mistakes_alone(), []);
         assert_eq!(&new.firewall, &own.firewall);
         assert_eq!(new.k3s.server["cluster-domain"], "no");
+    }
+
+    #[test]
+    fn the_variables_keep_the_api_open_at_a_virtual_ip() {
+        let opens_api = |allow: &str, more: &str| {
+            invitation(&(OWN.replace("30000-32767", allow) + more), true).variables().contains("\nNODE_OPEN_API=true\n")
+        };
+        let virtual_ip = "virtual_ip: 192.168.1.50\n";
+
+        assert!(opens_api("6443", virtual_ip));
+        assert!(!opens_api("6443", ""));
+        assert!(!opens_api("443", virtual_ip));
     }
 
     #[test]

@@ -161,6 +161,7 @@ mod tests {
             ports_closed: false,
             kubernetes: mesh::firewall::Kubernetes::AsConfigured,
             closed: Vec::new(),
+            trust: Vec::new(),
             cause: None,
             mistakes: Vec::new(),
             rules: 1,
