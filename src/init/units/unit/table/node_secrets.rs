@@ -27,8 +27,9 @@ impl Table {
 /// The variables that the process of `unit` with the arguments `argv` inherits only by `pass-env`. `is_on_node` is
 /// [`Table::is_of_node`].
 pub fn withheld(unit: &Unit, argv: &[String], is_on_node: bool) -> &'static [&'static str] {
-    // These two units need the key also if the owner has put a wrapper in front of node-agent.
-    let is_owners = is_on_node && !runs_node_program(argv) && unit.name != "identity" && unit.name != "k3s";
+    // These units need the secrets also if the owner has put a wrapper in front of node-agent.
+    let needs_them = ["identity", "node-agent", "k3s"].contains(&unit.name.as_str());
+    let is_owners = is_on_node && !runs_node_program(argv) && !needs_them;
     if is_owners {
         &VARIABLES
     } else if unit.attributes.is_root() {
