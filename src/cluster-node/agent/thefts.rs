@@ -21,15 +21,13 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(600);
 /// Runs for ever.
 pub(crate) async fn run(paths: Paths) {
     let triggers = FileWatch::new(&thefts::triggers(&paths));
-    let witness = Witness { triggers, interval: Duration::ZERO, is_imported: false, was_shut: None };
+    let witness = Witness { triggers, interval: Duration::ZERO, was_shut: None };
     task::repeat(paths, witness).await;
 }
 
 struct Witness {
     triggers: FileWatch,
     interval: Duration,
-    /// Whether the thefts from before 0.5.0 are recorded.
-    is_imported: bool,
     was_shut: Option<bool>,
 }
 
@@ -47,14 +45,12 @@ impl Task for Witness {
             network::firewall::reload();
         }
 
-        if !self.is_imported {
-            self.is_imported = k3s::earlier_thefts(paths)
-                .into_iter()
-                .all(|(node, k3s)| control::ask(paths, &Command::ImportTheft { node, k3s }).is_ok());
-        }
+        let is_imported = k3s::earlier_thefts(paths)
+            .into_iter()
+            .all(|(node, k3s)| control::ask(paths, &Command::ImportTheft { node, k3s }).is_ok());
 
         let known = thefts::read(paths);
-        let is_at_rest = known.is_empty() && self.is_imported && !is_shut;
+        let is_at_rest = known.is_empty() && is_imported && !is_shut;
         self.interval = if is_at_rest { IDLE_INTERVAL } else { INTERVAL };
         if known.is_empty() {
             return;

@@ -28,9 +28,6 @@ pub struct Exposure {
     pub api_port: ApiPort,
     /// The names of the other servers.
     pub other_servers: Vec<String>,
-    /// Whether the nodes shut the ports of Kubernetes. If not, an earlier `expel` of this node is dealt with.
-    #[serde(skip)]
-    pub is_shut: bool,
 }
 
 /// A secret of Kubernetes on the disk of a node. In JSON it is an object with `what` and `remedy`.
@@ -110,9 +107,9 @@ impl Serialize for Credential {
 }
 
 impl Exposure {
-    /// Assesses the expulsion of `node`, which had `tags` in gossip. `own` is the role of this node, `is_shut` whether
-    /// the nodes shut the ports of Kubernetes, and `servers` are the names of the other servers that it knows.
-    pub fn new(node: &str, tags: Option<&Tags>, own: Option<Role>, is_shut: bool, servers: &[&str]) -> Exposure {
+    /// Assesses the expulsion of `node`, which had `tags` in gossip. `own` is the role of this node, `is_closed` whether
+    /// it closes port 6443, and `servers` are the names of the other servers that it knows.
+    pub fn new(node: &str, tags: Option<&Tags>, own: Option<Role>, is_closed: bool, servers: &[&str]) -> Exposure {
         // A server that still waits for an election has another tag, and has no data yet.
         let was_server = tags.map(|tags| tags.get(TAG).is_some_and(|tag| tag == Role::Server.word()));
         let mut holds = vec![Credential::Token, Credential::ClientCertificates];
@@ -121,12 +118,28 @@ impl Exposure {
         }
 
         let api_port = match own {
-            Some(Role::Server) if is_shut => ApiPort::Closed,
+            Some(Role::Server) if is_closed => ApiPort::Closed,
             Some(Role::Server) => ApiPort::Open,
             Some(Role::Agent) | None => ApiPort::Unused,
         };
         let other_servers = servers.iter().filter(|name| **name != node).map(|name| (*name).to_owned()).collect();
-        Exposure { node: node.to_owned(), was_server, holds, api_port, other_servers, is_shut }
+        Exposure { node: node.to_owned(), was_server, holds, api_port, other_servers }
+    }
+
+    /// The lines that say how the owner reaches the API while its port is shut.
+    pub fn ways_in(&self) -> String {
+        let server = match (self.api_port, self.other_servers.first()) {
+            (ApiPort::Open | ApiPort::Closed, _) => "this node",
+            (ApiPort::Unused, Some(name)) => name,
+            (ApiPort::Unused, None) => "a server",
+        };
+        format!(
+            "Every node shuts ports {API_PORT} and 10250 to the LAN, also to your kubectl. Use one of these instead:\n  \
+             - by SSH, on {server}: k3s kubectl get nodes\n  \
+             - on a laptop in the mesh ('node-agent guest add laptop'): kubectl, with the file that {server} prints for: \
+             node-agent kubeconfig --mesh\n\
+             The ports open again once the token and the CAs have changed. '{REOPEN}' opens them now, also to the thief.\n"
+        )
     }
 }
 
@@ -145,24 +158,7 @@ impl Display for Exposure {
         for credential in &self.holds {
             writeln!(f, "  - {}: {}", credential.description(), credential.remedy())?;
         }
-
-        if !self.is_shut {
-            return Ok(());
-        }
-
-        let server = match (self.api_port, self.other_servers.first()) {
-            (ApiPort::Open | ApiPort::Closed, _) => "this node",
-            (ApiPort::Unused, Some(name)) => name,
-            (ApiPort::Unused, None) => "a server",
-        };
-        writeln!(
-            f,
-            "Every node shuts ports {API_PORT} and 10250 to the LAN, also to your kubectl. Use one of these instead:\n  \
-             - by SSH, on {server}: k3s kubectl get nodes\n  \
-             - on a laptop in the mesh ('node-agent guest add laptop'): kubectl, with the file that {server} prints for: \
-             node-agent kubeconfig --mesh\n\
-             The ports open again once the token and the CAs have changed. '{REOPEN}' opens them now, also to the thief."
-        )
+        Ok(())
     }
 }
 
@@ -222,7 +218,8 @@ mod tests {
         let agent = Exposure::new("node4", Some(&Tags::new()), Some(Role::Server), true, &[]);
         let forgotten = Exposure::new("node5", None, Some(Role::Agent), true, &["node1"]);
 
-        assert_golden("node-agent-expel-k3s.txt", &format!("{server}\n{agent}\n{forgotten}"));
+        let texts = [&server, &agent, &forgotten].map(|one| format!("{one}{}", one.ways_in()));
+        assert_golden("node-agent-expel-k3s.txt", &texts.join("\n"));
 
         let holds = [("token", Credential::Token), ("client_certificates", Credential::ClientCertificates)]
             .map(|(what, credential)| json!({"what": what, "remedy": credential.remedy()}));

@@ -10,9 +10,9 @@ use node::Paths;
 
 /// The access to Kubernetes that the expelled node `name` still has; `None` if the cluster does not run k3s.
 ///
-/// `tags` are those of its member in gossip, or `None` if gossip has forgotten it. `is_shut` is whether the nodes
-/// shut the ports of Kubernetes.
-pub fn exposure(paths: &Paths, config: &Config, name: &str, tags: Option<&Tags>, is_shut: bool) -> Option<Exposure> {
+/// `tags` are those of its member in gossip, or `None` if gossip has forgotten it. `is_closed` is whether this
+/// node closes port 6443 on the outer interfaces.
+pub fn exposure(paths: &Paths, config: &Config, name: &str, tags: Option<&Tags>, is_closed: bool) -> Option<Exposure> {
     let report = Document::read(paths).ok().flatten();
     // The expelled node may have been the only one with k3s, and the report no longer has its tag.
     let had_k3s = tags.is_some_and(|tags| tags.contains_key(TAG));
@@ -31,5 +31,5 @@ pub fn exposure(paths: &Paths, config: &Config, name: &str, tags: Option<&Tags>,
         _ => None,
     };
 
-    Some(Exposure::new(name, tags, own, is_shut, &servers))
+    Some(Exposure::new(name, tags, own, is_closed, &servers))
 }

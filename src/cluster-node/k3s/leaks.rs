@@ -28,8 +28,13 @@ pub fn theft_findings(paths: &Paths, config: Option<&Config>) -> Vec<Finding> {
     BTreeMap::from_iter(by_name).into_values().collect()
 }
 
-/// The nodes that this server has seen expelled before 0.5.0, each with its credentials that still work.
+/// The nodes that this server has seen expelled before 0.5.0, each with its credentials that still work. None
+/// until k3s has a token here: its absence does not show that it has changed.
 pub fn earlier_thefts(paths: &Paths) -> Vec<(NodeId, Credentials)> {
+    let tokens = thefts::tokens(paths);
+    if tokens.is_empty() {
+        return Vec::new();
+    }
     let leaks = K3S_LEAKS.intact(paths).unwrap_or_default();
     let expelled = expelled::Reader::new(paths).read().unwrap_or_default();
     let recorded = thefts::read(paths);
@@ -37,7 +42,7 @@ pub fn earlier_thefts(paths: &Paths) -> Vec<(NodeId, Credentials)> {
     let mut all = Vec::new();
     for (node, leak) in leaks.iter().filter(|(node, _)| !recorded.has(node)) {
         let Some(expulsion) = expelled.of(node) else { continue };
-        if thefts::tokens(paths).iter().any(|token| leak.has(token)) {
+        if tokens.iter().any(|token| leak.has(token)) {
             all.push((node.clone(), thefts::credentials(paths)));
             continue;
         }

@@ -55,11 +55,11 @@ enum Testimony {
     #[default]
     Undecided,
     Due,
-    /// It has added them, or has joined after the expulsion.
+    /// It has added them, or has none to add.
     Done,
 }
 
-/// One run of `expel`.
+/// One run of `expel NAME`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default)]
 pub struct Theft {
@@ -72,6 +72,8 @@ pub struct Theft {
     passwords: BTreeSet<Digest>,
     /// Whether the owner has opened the ports of Kubernetes although the credentials are unchanged.
     pub is_accepted: bool,
+    /// Whether the expulsion was before 0.5.0. No node adds its password, which the owner may have changed since.
+    pub is_imported: bool,
     testimony: Testimony,
 }
 
@@ -80,10 +82,16 @@ impl Theft {
         Theft { names, nodes, at, ..Theft::default() }
     }
 
-    /// A theft of which only these credentials are known.
+    /// A theft from before 0.5.0, of which only these credentials are known.
     #[must_use]
-    pub fn of_only(self, k3s: Credentials) -> Theft {
-        Theft { k3s, testimony: Testimony::Done, ..self }
+    pub fn imported(self, k3s: Credentials) -> Theft {
+        Theft { k3s, is_imported: true, ..self }
+    }
+
+    /// A copy that the owner has not accepted. Under a new id it shuts the ports again, which no merge can undo.
+    #[must_use]
+    pub fn renewed(&self) -> Theft {
+        Theft { is_accepted: false, ..self.clone() }
     }
 
     /// The names, for a message.
@@ -168,6 +176,7 @@ impl Thefts {
             ours.k3s.authorities.extend(theirs.k3s.authorities);
             ours.passwords.extend(theirs.passwords);
             ours.is_accepted |= theirs.is_accepted;
+            ours.is_imported |= theirs.is_imported;
         }
         self.drop_earliest();
     }
@@ -188,8 +197,8 @@ impl Thefts {
     pub fn summon(&mut self, was_member: impl Fn(&Theft) -> Option<bool>) {
         for theft in self.0.values_mut().filter(|theft| theft.testimony == Testimony::Undecided) {
             theft.testimony = match was_member(theft) {
-                Some(true) => Testimony::Due,
-                Some(false) => Testimony::Done,
+                Some(true) if !theft.is_imported => Testimony::Due,
+                Some(_) => Testimony::Done,
                 None => Testimony::Undecided,
             };
         }
@@ -211,6 +220,11 @@ impl Thefts {
         for theft in self.0.values_mut() {
             theft.is_accepted = true;
         }
+    }
+
+    /// The theft that a run of `expel` has recorded for this identity; one that the owner has not accepted, if any.
+    pub fn recorded_for(&self, node: &NodeId) -> Option<&Theft> {
+        self.iter().filter(|theft| !theft.is_imported && theft.nodes.contains(node)).min_by_key(|it| it.is_accepted)
     }
 
     /// Whether a node with these credentials has to shut the ports of Kubernetes.

@@ -8,13 +8,17 @@ the_only_server_stays() {
         refuses 'needs a server that stays' on 3 node-agent remove node1
 }
 
+# `reaches_the_api SECONDS` succeeds if node2 connects to the server's address in the LAN.
+reaches_the_api() { in_network_of 2 timeout "$1" bash -c ": </dev/tcp/${LAB_NET%.*}.11/6443"; }
+
 # The command runs on an agent, which may not delete a Node.
 expel_deletes_the_node() {
+    reaches_the_api 20 || because "the API is closed before the expulsion" || return
     on 2 node-agent expel node3 || return
     # This wait is shorter than the five minutes after which the server would check anyway.
     eventually 60 node_names_are 'node1 node2' || because "the nodes are: $(kube get nodes)" || return
     eventually "$generous" is_ready 2 || because "node2 is not Ready with the new key" || return
-    ! in_network_of 2 timeout 2 bash -c ": </dev/tcp/${LAB_NET%.*}.11/6443" || because "the API is open to the LAN"
+    ! reaches_the_api 2 || because "the API is open to the LAN"
 }
 
 volume_on() {

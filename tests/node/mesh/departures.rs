@@ -36,6 +36,12 @@ fn one_command_expels_the_nodes_that_left_and_none_that_failed() {
     cluster.power_on(3, third);
     cluster.converge(&[1, 2], &[3]);
     assert_eq!(cluster[1].log().matches("the key of the cluster is").count(), 1);
+
+    // A node counts as stolen only if the owner names it.
+    let reopen = ["expel", "--reopen-despite-theft"];
+    kit::assert_contains(cluster.run(1, &reopen), "no 'expel' has shut the ports");
+    cluster.expel(1, 3);
+    kit::assert_contains(cluster.run(1, &reopen), &format!("the disk of {} makes", cluster.name(3)));
 }
 
 #[test]

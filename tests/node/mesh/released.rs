@@ -60,11 +60,9 @@ fn install(cluster: &mut Cluster, number: u8, version: Option<&str>) {
     cluster.power_on(number, node);
 }
 
-/// Gives a node the files that a k3s server of the last release has after the `expel` with this result.
+/// Gives a node the files that a k3s server of the last release has after the `expel` with this result. Its token is
+/// `a-token`.
 fn record_leak(cluster: &Cluster, number: u8, expelled: &Value) {
-    let server = cluster[number].node.root.join("var/lib/rancher/k3s/server");
-    fs::create_dir_all(&server).expect("a directory");
-    fs::write(server.join("token"), "a-token\n").expect("a token");
     fs::write(cluster.path(number, "k3s-address"), format!("{}\n", cluster[number].node.address)).expect("a file");
 
     let digest = derive_hex(b"a-token", b"clusteros-init leaked k3s token 1");
@@ -154,6 +152,8 @@ fn a_node_of_the_last_release_is_upgraded_and_rolled_back_with_its_files() {
         assert!(!cluster.path(1, "membership.damaged").exists(), "{}", cluster[1].log());
         cluster.await_status(1, &format!("{} is missing, last seen 2", other.interface));
         if version == THIS {
+            // k3s starts after the agent.
+            fs::write(cluster[1].node.root.join("run/cluster-os/k3s-token"), "a-token\n").expect("a token");
             cluster.await_status(1, "Kubernetes is shut after an expulsion");
         }
         let listed = cluster.run(1, &["guest", "list"]);

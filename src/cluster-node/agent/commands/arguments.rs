@@ -282,7 +282,8 @@ pub(super) enum Command {
         /// Go on even if most members are absent, or Kubernetes stops without the node. Use this for a stolen node.
         #[arg(long)]
         force: bool,
-        /// Expel all nodes that were shut down in order and have not returned, with one change of the key.
+        /// Expel all nodes that were shut down in order and have not returned, with one change of the key. Like `remove`,
+        /// this shuts no port.
         #[arg(long, conflicts_with = "name")]
         left: bool,
         /// With --left: only list those nodes. A node that is rebooting is among them.

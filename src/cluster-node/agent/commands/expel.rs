@@ -1,7 +1,7 @@
 //! `node-agent expel NAME`: makes the cluster permanently refuse a stolen, lost or sold node, and rotates to a key that
 //! the expelled node does not get.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -15,6 +15,7 @@ use crate::removal::client::{Server, Servers};
 use base::text::printable;
 use cluster::Member;
 use cluster::membership::{Command, NodeProgress, Review};
+use k3s_policy::configuration::API_PORT;
 use k3s_policy::exposure::Exposure;
 use k3s_policy::removal::messages::{Answer, Request};
 use k3s_policy::removal::quorum::{EtcdMember, Shortfall};
@@ -22,6 +23,7 @@ use mesh::NodeId;
 use mesh::keyring::Fingerprint;
 use mesh::record::{self, SOFTWARE_TAG};
 use mesh::thefts::Theft;
+use network::firewall;
 use node::state::thefts;
 use node::{Failure, Host, Paths, print_json, print_text};
 
@@ -45,6 +47,9 @@ struct ExpelResult {
     /// The Kubernetes credentials that the expelled node still holds.
     #[serde(skip_serializing_if = "Option::is_none")]
     k3s: Option<Exposure>,
+    /// Whether the nodes shut the ports of Kubernetes. If not, an earlier `expel` of this node is dealt with.
+    #[serde(skip)]
+    is_shut: bool,
     /// The guests that an expelled node has added, whose key it knows, or whose peer it was.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     guests_to_review: Vec<Review>,
@@ -139,7 +144,7 @@ pub(super) fn expel(host: &Host, wanted: &str, force: bool, json: bool) -> Resul
     let member = if is_name_reused { None } else { members.iter().find(|member| member.name == name) };
     let tags = member.map(|member| &*member.tags);
     let config = host.config_or_warn().cloned().unwrap_or_default();
-    let exposure = k3s::exposure(paths, &config, &name, tags, is_shut(paths));
+    let exposure = k3s::exposure(paths, &config, &name, tags, is_api_closed(paths));
     let node_ids: Vec<NodeId> = recorded.expelled.into_iter().map(|one| one.node_id).collect();
 
     // A member without a record has no node id, so its Kubernetes Node can only be deleted by name.
@@ -170,6 +175,7 @@ pub(super) fn expel(host: &Host, wanted: &str, force: bool, json: bool) -> Resul
         changed,
         kubernetes,
         k3s: exposure,
+        is_shut: is_shut(paths),
         guests_to_review,
     };
     if json { print_json(&done) } else { print_text(&done.text()) }?;
@@ -180,6 +186,7 @@ pub(super) fn expel(host: &Host, wanted: &str, force: bool, json: bool) -> Resul
 }
 
 /// Expels all members that have left, waits for the cluster, and prints the result. `dry_run` only lists them.
+/// The owner has shut them down, so they count as removed, and not as stolen.
 pub(super) fn expel_left(host: &Host, dry_run: bool, force: bool, json: bool) -> Result<(), Failure> {
     let paths = &host.paths;
     let failed = |cause: base::Error| Failure::failed(format!("unable to expel the nodes that left: {cause}"));
@@ -194,8 +201,6 @@ pub(super) fn expel_left(host: &Host, dry_run: bool, force: bool, json: bool) ->
     if !dry_run && !done.left.is_empty() {
         info!("expelling {}", done.names);
         info!("{}", key_change::recipients_line(&progress));
-        warn_of_backups(host);
-        warn_of_last_release(&members, &progress.nodes);
         let changed = key_change::await_completion(paths, progress.clone()).map_err(failed)?;
         done.key = Some(changed.key);
         done.changed = Some(changed);
@@ -204,7 +209,7 @@ pub(super) fn expel_left(host: &Host, dry_run: bool, force: bool, json: bool) ->
         // If a member has the same name, the Kubernetes node belongs to that member.
         for name in done.left.iter().filter(|name| progress.nodes.iter().all(|node| node.name != **name)) {
             let tags = members.iter().find(|member| member.name == *name).map(|member| &*member.tags);
-            let Some(exposure) = k3s::exposure(paths, &config, name, tags, is_shut(paths)) else { continue };
+            let Some(exposure) = k3s::exposure(paths, &config, name, tags, is_api_closed(paths)) else { continue };
             // One wait covers all nodes.
             let deletion = *deleted.get_or_insert_with(|| await_deletion(paths, &members, &done.node_ids));
             done.kubernetes.insert(name.clone(), deletion);
@@ -224,7 +229,7 @@ pub(super) fn reopen(paths: &Paths) -> Result<(), Failure> {
     }
     key_change::record(paths, &Command::AcceptThefts).map_err(|cause| failed(cause.to_string()))?;
 
-    let names = Vec::from_iter(thefts::read(paths).iter().map(Theft::name));
+    let names = Vec::from_iter(BTreeSet::from_iter(thefts::read(paths).iter().map(Theft::name)));
     if names.is_empty() {
         return print_text("no 'expel' has shut the ports of Kubernetes; 'node-agent status' shows the open ones\n");
     }
@@ -304,6 +309,11 @@ fn is_shut(paths: &Paths) -> bool {
     thefts::read(paths).shut_kubernetes(&thefts::credentials(paths))
 }
 
+/// Whether this node closes the API on the outer interfaces, or is about to.
+fn is_api_closed(paths: &Paths) -> bool {
+    is_shut(paths) || firewall::Status::present(paths).is_some_and(|status| status.closes_tcp(API_PORT))
+}
+
 impl ExpelResult {
     /// The result for the user.
     fn text(&self) -> String {
@@ -323,6 +333,7 @@ impl ExpelResult {
         }
         text += &self.kubernetes.line(&name);
         text.extend(self.k3s.as_ref().map(ToString::to_string));
+        text.extend(self.k3s.as_ref().filter(|_| self.is_shut).map(Exposure::ways_in));
         text.extend(self.guests_to_review.iter().map(|review| format!("{review}\n")));
         text + INVITE_HINT
     }
@@ -348,7 +359,7 @@ impl LeftResult {
     fn text(&self) -> String {
         let names = &self.names;
         if self.left.is_empty() {
-            return "no member has left, as far as this node has seen; expel a node that has failed by its name\n"
+            return "no member has left, as far as this node has seen; remove a node that has failed by its name\n"
                 .to_owned();
         }
         let Some(changed) = &self.changed else {
@@ -358,11 +369,8 @@ impl LeftResult {
         let mut text = format!("expelled for good: {names}\n");
         text += &format!("with the new key {}: {}\n{}", changed.key, changed.nodes.join(", "), changed.away_lines());
         text.extend(self.kubernetes.iter().map(|(name, deletion)| deletion.line(&printable(name))));
-        // Only the last one says how to reach the API.
-        for (exposure, number) in self.k3s.values().zip(1..) {
-            let is_shut = exposure.is_shut && number == self.k3s.len();
-            text += &Exposure { is_shut, ..exposure.clone() }.to_string();
-        }
+        text.extend(self.k3s.values().map(ToString::to_string));
+        text += "if one of them was stolen, also run: node-agent expel NAME\n";
         text.extend(self.guests_to_review.iter().map(|review| format!("{review}\n")));
         text + INVITE_HINT
     }
@@ -409,6 +417,7 @@ mod tests {
             changed: KeyChange { key, nodes, away, older: names(&["node5"]), strangers: names(&["printer"]) },
             kubernetes: Deletion::Pending,
             k3s: None,
+            is_shut: false,
             guests_to_review: Vec::new(),
         };
 

@@ -227,7 +227,7 @@ impl Display for Refused {
             Refused::OlderAway(names) => write!(
                 f,
                 "{} is away, and cannot fetch the key by itself (an older version, or a serf agent); try again when it \
-                 answers, upgrade it, or expel it",
+                 answers, upgrade it, or remove it",
                 names.join(", ")
             ),
             Refused::Isolated(names) => write!(

@@ -29,15 +29,10 @@ impl Membership {
             Command::Expel { node, force } => {
                 let known = self.ledger.expelled_ids().clone();
                 expelled = self.expel(&node, force, false)?;
-                self.record_theft(Some(&node), &expelled, &known);
+                self.record_theft(&node, &expelled, &known);
             }
             Command::Remove { node, force, dry_run } => expelled = self.remove(&node, force, dry_run)?,
-            Command::ExpelLeft { dry_run, force } => {
-                expelled = self.expel_left(dry_run, force)?;
-                if !dry_run {
-                    self.record_theft(None, &expelled, &BTreeSet::new());
-                }
-            }
+            Command::ExpelLeft { dry_run, force } => expelled = self.expel_left(dry_run, force)?,
             Command::Testify { secrets } => self.testify(&secrets),
             Command::ImportTheft { node, k3s } => self.import_theft(&node, k3s),
             Command::AcceptThefts => {

@@ -22,7 +22,7 @@ const INVALID_EXPULSION_TTL: Duration = Duration::from_hours(24);
 const RESERVE_BYTES: usize = 64 * 1024;
 
 /// The message for a full ledger. A node compacts only its own statements.
-pub(super) const FULL: &str = "the record of this cluster's members is full: upgrade every node, expel those that are \
+pub(super) const FULL: &str = "the record of this cluster's members is full: upgrade every node, remove those that are \
                                gone, and run 'node-agent keys rotate' on each node; if it stays full, give every node \
                                a new CLUSTER_AUTH_KEY (with k3s, first read 'A full history' in the manual)";
 

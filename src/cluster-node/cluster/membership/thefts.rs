@@ -10,19 +10,24 @@ use mesh::thefts::{Credentials, Digest, Secrets, Theft, Thefts};
 use mesh::{Expulsion, NodeId};
 
 impl Membership {
-    /// Records the theft of the nodes that a command has expelled, unless it has only repeated an earlier `expel`.
-    /// `name` stands for a member of gossip without a record. `known` are the identities that were expelled before.
-    pub(super) fn record_theft(&mut self, name: Option<&str>, expelled: &[Expulsion], known: &BTreeSet<NodeId>) {
-        let is_recorded = |one: &Expulsion| known.contains(&one.node_id) && self.stored.thefts.has(&one.node_id);
-        let names: BTreeSet<String> = match (expelled, name) {
-            ([], Some(name)) => [name.to_owned()].into(),
-            _ if expelled.iter().all(is_recorded) => return,
-            _ => expelled.iter().map(|one| one.name.clone()).collect(),
+    /// Records the theft of the nodes that a command has expelled. A repeated `expel` only takes back the owner's
+    /// acceptance. `name` stands for a member of gossip without a record. `known` are the identities that were expelled
+    /// before.
+    pub(super) fn record_theft(&mut self, name: &str, expelled: &[Expulsion], known: &BTreeSet<NodeId>) {
+        let recorded =
+            |one: &Expulsion| self.stored.thefts.recorded_for(&one.node_id).filter(|_| known.contains(&one.node_id));
+        let nodes = expelled.iter().map(|one| one.node_id.clone()).collect();
+        let new = |names| Theft::new(names, nodes, self.now.unix_secs());
+        let theft = match expelled.iter().map(recorded).collect::<Option<Vec<_>>>() {
+            None => new(expelled.iter().map(|one| one.name.clone()).collect()),
+            Some(earlier) if earlier.is_empty() => new([name.to_owned()].into()),
+            Some(earlier) => match earlier.iter().find(|theft| theft.is_accepted) {
+                Some(accepted) => accepted.renewed(),
+                None => return,
+            },
         };
 
-        let nodes = expelled.iter().map(|one| one.node_id.clone()).collect();
         let id = Digest::of(*self.generator.draw());
-        let theft = Theft::new(names, nodes, self.now.unix_secs());
         self.change_thefts(|thefts| thefts.add(id, theft));
         self.push_to_all();
     }
@@ -34,7 +39,7 @@ impl Membership {
             return;
         }
 
-        let theft = Theft::new([expulsion.name.clone()].into(), [node.clone()].into(), expulsion.at).of_only(k3s);
+        let theft = Theft::new([expulsion.name.clone()].into(), [node.clone()].into(), expulsion.at).imported(k3s);
         self.change_thefts(|thefts| thefts.add(Digest::of(node.as_str()), theft));
         self.push_to_all();
     }

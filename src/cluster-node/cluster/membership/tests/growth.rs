@@ -1074,7 +1074,7 @@ fn a_theft_reaches_every_member_and_outlasts_its_author_and_a_summary() {
 }
 
 #[test]
-fn only_expel_records_a_theft_and_only_once() {
+fn only_expel_records_a_theft_and_its_repetition_shuts_the_reopened_ports() {
     let mut network = Network::new(3);
     let node = network.hosts.pop().unwrap().node.0.own_id().clone();
     network.run(0, Command::Remove { node, force: true, dry_run: false });
@@ -1083,9 +1083,34 @@ fn only_expel_records_a_theft_and_only_once() {
     network.run(1, expel("node2"));
     assert_eq!(network.shut_with("old"), [true; 2]);
 
+    network.run(1, Command::Testify { secrets: secrets("old") });
     network.run(0, Command::AcceptThefts);
-    network.run(1, expel("node2"));
     assert_eq!(network.shut_with("old"), [false; 2]);
+
+    for _ in 0..2 {
+        network.run(1, expel("node2"));
+    }
+    assert_eq!(network.shut_with("old"), [true; 2]);
+    assert_eq!(network.shut_with("new"), [false; 2]);
+    assert_eq!(network.node(0).0.stored.thefts.iter().count(), 2);
+}
+
+#[test]
+fn a_theft_from_before_the_upgrade_has_no_password_until_the_owner_repeats_expel() {
+    let mut network = Network::new(3);
+    let node = network.hosts.pop().unwrap().node.0.own_id().clone();
+    network.run(0, Command::Remove { node: node.clone(), force: true, dry_run: false });
+    let has_password_after = |network: &mut Network, command| {
+        network.run(0, command);
+        network.run(1, Command::Testify { secrets: secrets("old") });
+        let has_password = |theft: &Theft| theft.has_password(&thefts::Digest::of("old"));
+        [0, 1].map(|at| network.node(at).0.stored.thefts.iter().any(has_password))
+    };
+
+    assert_eq!(has_password_after(&mut network, Command::ImportTheft { node, k3s: secrets("old").k3s }), [false; 2]);
+    assert_eq!(network.shut_with("old"), [true; 2]);
+
+    assert_eq!(has_password_after(&mut network, expel("node2")), [true; 2]);
 }
 
 #[test]
