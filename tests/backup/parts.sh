@@ -129,6 +129,17 @@ excluded_later() {
     [ "$(cat "$photos/file" {"$photos/films","$root/data"}/{,new/}file | uniq)" = present ]
 }
 
+# The backup has only the tag.
+files_of_a_cache_stay() {
+    configure || return
+    put "$photos/album" present || return
+    echo 'Signature: 8a477f597d28d172789f06886806bc55' >"$photos/CACHEDIR.TAG"
+    night tagged || return
+
+    has "$(agent restore --volume default/photos)" 'has only a CACHEDIR.TAG' || return
+    has_contents "$photos/album" present
+}
+
 emptied_directory() {
     configure || return
     put "$photos/album" photo || return
@@ -434,8 +445,8 @@ pod_near_the_limit() {
     [ -s "$photos/20.jpg" ]
 }
 
-scenes deleted_file changed_file_and_directory excluded_files_stay excluded_later emptied_directory missing_disk \
-    little_room inner_copies link_in_the_way yesterday changed_sparse_file directory_of_a_dead_machine damaged_nights \
+scenes deleted_file changed_file_and_directory excluded_files_stay excluded_later files_of_a_cache_stay emptied_directory \
+    missing_disk little_room inner_copies link_in_the_way yesterday changed_sparse_file directory_of_a_dead_machine damaged_nights \
     another_date_after_a_break cut_backups weekly_proof little_memory
 # With cgroup v2, a cgroup that has processes cannot give a limit to a child.
 cgroup=/sys/fs/cgroup/memory$(sed -n 's/^[0-9]*:memory://p' /proc/self/cgroup)/restore-${work##*.}

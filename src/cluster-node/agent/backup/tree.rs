@@ -29,6 +29,12 @@ pub(super) fn is_cache(directory: &Path) -> bool {
         && start == *CACHE_SIGNATURE
 }
 
+/// The names in `directory` that a backup leaves out if it is a cache.
+pub(super) fn cached_entries(directory: &Path) -> Vec<PathBuf> {
+    let names = directory.read_dir().into_iter().flatten().flatten().map(|entry| entry.file_name());
+    names.filter(|name| name != CACHE_TAG).map(PathBuf::from).collect()
+}
+
 type Visitor<'a> = &'a mut dyn FnMut(&Path, &Metadata);
 
 /// A hash that any change of the entry changes.

@@ -9,7 +9,7 @@ use super::repository::{ID_CHARS, Repository};
 use super::restic::Restic;
 use super::selection::{self, Selection, Selector};
 use super::target::Target;
-use super::{memory, mount_table, placement, sources};
+use super::{memory, mount_table, placement, sources, tree};
 use base::bail;
 use base::logging::reason;
 use base::text::printable;
@@ -97,8 +97,13 @@ pub(crate) fn volume(paths: &Paths, config: &Config, settings: Settings, request
     if !selector.has_made(&snapshot) {
         report.push(format!("the node with the id {:.ID_CHARS$} has made that backup", snapshot.node_id));
     }
+    let is_cache = tree::is_cache(&target.path);
+    if is_cache {
+        report.push("warning: that backup has only a CACHEDIR.TAG of it; --at takes an earlier one".to_owned());
+    }
     if let Some(aside) = &aside {
-        for inner in sources::within(&target.path, &excluded) {
+        let unsaved = if is_cache { tree::cached_entries(aside) } else { sources::within(&target.path, &excluded) };
+        for inner in unsaved {
             if let Err(error) = placement::take_back(aside, &target.path, &inner) {
                 let path = aside.join(inner);
                 report.push(format!(
