@@ -179,6 +179,28 @@ fn a_shutdown_interrupts_the_start_of_a_thousand_units() {
     assert!(started < begun + MAX_UNITS / 2, "{started} units were started, only {begun} before the signal");
 }
 
+/// The size of a process's descriptor table shows how many descriptors it has copied from PID 1.
+#[test]
+fn stop_commands_that_one_exit_releases_copy_few_descriptors() {
+    need!(kit::no_namespaces());
+    const COUNT: usize = 300;
+    let stop = "stop = [\"/bin/sh\", \"-c\", \"grep FDSize /proc/$$/status >>@/sizes\"]";
+    let mut table: String =
+        (0..COUNT).map(|at| format!("[unit.s{at}]\nexec = [\"sleep\", \"10000\"]\n{stop}\n")).collect();
+    let all: Vec<String> = (0..COUNT).map(|at| format!("s{at}")).collect();
+    table += &format!("[unit.top]\nexec = [\"sleep\", \"10000\"]\nneeds = {all:?}\n");
+    let mut node = Plan::new("stop-commands").table(&table).arguments(LONG_BUDGET).start();
+    wait_until("all are up", EVENTUALLY, || count_up(&node) == COUNT + 2);
+
+    node.signal(libc::SIGTERM);
+
+    assert_eq!(node.end(), 0);
+    let mut sizes: Vec<usize> = node.read("sizes").split_whitespace().filter_map(|word| word.parse().ok()).collect();
+    sizes.sort_unstable();
+    assert_eq!(sizes.len(), COUNT);
+    assert!(sizes[COUNT / 2] <= 256, "{sizes:?}");
+}
+
 #[test]
 fn many_units_run_where_few_files_may_be_open() {
     need!(kit::no_namespaces());

@@ -249,8 +249,10 @@ impl Node {
         }
 
         while self.state.verdict.is_none() {
-            // All actions that follow from an exit are performed before the child is reaped.
-            if self.state.spawns >= max_spawns_per_turn() && !is_unit_exit {
+            // All actions that follow from an exit are performed before the child is reaped. In a shutdown, one exit may
+            // release hundreds of `stop` commands, and each would copy the exec pipes of all before it. Those can wait.
+            let is_urgent = || is_unit_exit && (self.machine.goal().is_none() || self.machine.has_queued_action());
+            if self.state.spawns >= max_spawns_per_turn() && !is_urgent() {
                 self.state.more = true;
                 break;
             }

@@ -143,6 +143,11 @@ impl Machine {
         }
     }
 
+    /// Whether an action other than a log line is queued. Further ones follow from the states of the units, also later.
+    pub fn has_queued_action(&self) -> bool {
+        self.queue.iter().any(|action| !matches!(action, Action::Log(..)))
+    }
+
     /// The next action other than a log line: processes start sooner if log lines are written later. [`Machine::next`]
     /// returns the lines, and the last actions, which close the logs and end the node.
     pub fn next_non_log_action(&mut self, now: Time) -> Option<Action> {
