@@ -452,10 +452,12 @@ fn an_ephemeral_member_is_forgotten_an_hour_after_it_was_last_seen() {
 }
 
 /// 0.4.1 drops a message without `direct` or `holding`, and takes a peer without `age_ms` or `guests` for an older one.
+/// It ignores `thefts`, as the tag `last-release` of the suite `mesh` shows.
 #[test]
 fn a_response_is_that_of_the_last_release() {
     let [mut one, two, ..] = four();
     one.expel("node3").unwrap();
+    one.0.stored.thefts = mesh::thefts::Thefts::default();
     one.0.stored.recall_first_key(&key(6));
     one.0.stored.marks.insert(two.0.own_id().clone(), super::mark::Mark::sign(&two.0.identity, 1, true));
     one.0.execute(Command::Invite).unwrap();

@@ -2,11 +2,13 @@
 
 use super::{Action, Node, Refused, Stored, four, key};
 
-/// The last state that `node` asks to store.
+/// The last state that `node` asks to store, without the thefts, which go into another file.
 fn stored(node: &mut Node) -> Stored {
     let last =
         node.drain().into_iter().rev().find_map(|one| if let Action::Store(all) = one { Some(all) } else { None });
-    *last.unwrap()
+    let mut stored = *last.unwrap();
+    stored.thefts = mesh::thefts::Thefts::default();
+    stored
 }
 
 #[test]
