@@ -8,7 +8,8 @@
 # It is what Docker does by itself where there is only version 2 of cgroups.
 #
 # From the environment: CLUSTEROS_IMAGE (cluster-os-node:latest), CLUSTEROS_PRIVILEGED (false; k3s needs true),
-# CLUSTEROS_START_PERIOD (120s: so long a node may take before it counts as one that failed; k3s needs 300s).
+# CLUSTEROS_START_PERIOD (120s: so long a node may take before it counts as one that failed; k3s needs 300s), and the host's
+# ports for node1: CLUSTEROS_API_PORT (6443), CLUSTEROS_GOSSIP_PORT (7946), CLUSTEROS_WIREGUARD_PORT (51820).
 name: cluster-os
 
 x-node: &node
@@ -59,7 +60,11 @@ services:
     hostname: node1
     environment: { <<: *environment, NODE_NAME: node1, NODE_BOOTSTRAP: "true" }
     networks: { cluster_net: { ipv4_address: 10.90.0.10 } }
-    ports: ["7946:7946/tcp", "7946:7946/udp", "127.0.0.1:6443:6443/tcp", "51820:51820/udp"]
+    ports:
+      - "127.0.0.1:${CLUSTEROS_API_PORT:-6443}:6443/tcp"
+      - "${CLUSTEROS_GOSSIP_PORT:-7946}:7946/tcp"
+      - "${CLUSTEROS_GOSSIP_PORT:-7946}:7946/udp"
+      - "${CLUSTEROS_WIREGUARD_PORT:-51820}:51820/udp"
     volumes: ["node1-var:/var", "/lib/modules:/lib/modules:ro"]
   node2:
     <<: *node

@@ -11,6 +11,8 @@
 #   LAB_BIN         built by cargo                  directory with clusteros-init, logd, initctl, gossipd and node-agent
 #   LAB_WAIT        90, with k3s 300                the timeout of each wait, in seconds
 #   CLUSTEROS_IMAGE cluster-os-node:latest          if set, this image is used, none is built, and no k3s is kept
+#   LAB_DNS         those of this host              the name servers of the nodes and their pods
+# compose.yaml lists more.
 #
 # Each line NAME=VALUE of the optional file STATE/nodeK/knobs sets an environment variable of that node, at the next `up`.
 set -euo pipefail
@@ -28,6 +30,8 @@ lab="${SUDO_USER:+sudo }images/lab.sh --docker"
 . "$repo/images/lib/lab-arguments.sh"
 # shellcheck source=images/lib/sysctls.sh
 . "$repo/images/lib/sysctls.sh"
+# shellcheck source=images/lib/name-servers.sh
+. "$repo/images/lib/name-servers.sh"
 
 # --- one node ------------------------------------------------------------------------------------------------------
 
@@ -44,6 +48,8 @@ mesh_address() {
 }
 mode() { ask "$1" /run/cluster-os/peers.json .self.mode; }
 tail_of() { docker logs --tail 15 "cluster-os-node$1" 2>&1 | sed "s/^/    node$1: /" >&2; }
+# `inspect K FILTER` prints jq's result for the container of node K, and nothing if there is no container or no result.
+inspect() { docker container inspect "cluster-os-node$1" 2>/dev/null | jq -r ".[] | $2 // empty" || true; }
 # `numbers [OPTION...]` prints the numbers of the nodes that `docker ps` lists with these options.
 numbers() { docker ps --filter name='^/?cluster-os-node[1-5]$' --format '{{.Names}}' "$@" | sed 's/^cluster-os-node//' | sort -n; }
 running() { numbers --filter status=running; }
@@ -81,28 +87,106 @@ make_volume() {
             --label "com.docker.compose.volume=node$1-var" "cluster-os_node$1-var" >/dev/null
 }
 
+# --- the host's ports and name servers -----------------------------------------------------------------------------
+
+# `is_taken ADDRESS:PORT PROTOCOL...` succeeds if the engine cannot publish that port. It may run on another host.
+is_taken() {
+    local protocol options=()
+    for protocol in "${@:2}"; do options+=(--publish "$1:1/$protocol"); done
+    [[ $(docker run --rm "${options[@]}" --entrypoint true "${CLUSTEROS_IMAGE:-cluster-os-node:latest}" 2>&1) =~ already\ (in\ use|allocated) ]]
+}
+
+# `choose_port VARIABLE ADDRESS PORT PROTOCOL...` exports in VARIABLE where compose.yaml publishes node1's PORT. For 0,
+# Docker takes a free port. node1 keeps the port that it has, since compose would replace it for another.
+choose_port() {
+    local variable=$1 address=$2 port=$3 present wanted
+    shift 3
+    present=$(inspect 1 "(.HostConfig.PortBindings[\"$port/$1\"][0].HostPort | if . == \"\" then 0 else . end)")
+    wanted=${!variable:-${present:-$port}}
+    [[ $wanted =~ ^(0|[1-9][0-9]{0,4})$ && $wanted -le 65535 ]] ||
+        fail "unable to use $variable: '$wanted' is not a port; write a number up to 65535"
+
+    if [[ $wanted != 0 && ($wanted != "$present" || -z $(inspect 1 .State.Running)) ]] && is_taken "$address:$wanted" "$@"; then
+        [ -z "${!variable:-}" ] || fail "unable to publish node1's port $port: port $wanted is taken; name another in $variable"
+        say "port $wanted is taken, so node1's port $port gets a free one: see 'docker port cluster-os-node1', or name one in $variable"
+        wanted=0
+    fi
+    export "$variable=$wanted"
+}
+
+# Prints the name servers that Docker has to be told. By itself it uses those of its host's /etc/resolv.conf. Pods cannot
+# reach a local one, such as that of systemd-resolved, and k3s would send them to 8.8.8.8.
+servers_for_docker() {
+    local servers
+    if [ -z "${LAB_DNS:-}" ]; then
+        [[ -n $k3s || ${CLUSTEROS_PRIVILEGED:-} == true ]] || return 0
+        [[ ${DOCKER_HOST:-unix:} == unix:* && -z $(routable_servers /etc/resolv.conf) ]] || return 0
+    fi
+    servers=$(name_servers) || exit
+    # A host that is offline has none, which is no reason to replace the nodes.
+    echo "${servers:-$(inspect 1 '.HostConfig.Dns[]?')}"
+}
+
 # --- compose -------------------------------------------------------------------------------------------------------
 
-# Prints a file for compose that has the variables of the nodes' knobs. compose would expand a single dollar sign.
-knobs_for_compose() {
+# The nodes' name servers, one per line.
+dns=
+
+# Prints a file for compose that has the name servers, and the variables of the nodes' knobs. compose would expand a
+# single dollar sign.
+additions() {
     local k
     for k in {1..5}; do
         { grep -sE "$variable_knob" "$state/node$k/knobs" || true; } |
-            jq --null-input --raw-input --arg node "node$k" '{($node): {environment: [inputs | gsub("[$]"; "$$")]}}'
+            jq --null-input --raw-input --arg node "node$k" --arg dns "$dns" '
+                {($node): ({environment: [inputs | gsub("[$]"; "$$")]} + if $dns == "" then {} else {dns: ($dns / "\n")} end)}'
     done | jq --slurp '{services: add}'
 }
 
+has_compose_plugin() { docker compose version >/dev/null 2>&1; }
+has_compose_1() { ! has_compose_plugin && [[ $(docker-compose version --short) == 1.* ]]; }
+
 # `compose ARGUMENT...` runs `docker compose` or `docker-compose`, whichever is installed.
 compose() {
-    (umask 077 && knobs_for_compose >"$state/knobs.json")
-    if docker compose version >/dev/null 2>&1; then
-        docker compose --project-name cluster-os --file "$repo/images/compose.yaml" --file "$state/knobs.json" "$@"
-    else
-        # docker-compose 1.29 rejects the keys `name` and `cgroup`, so they are removed. --project-name sets the name,
-        # and on cgroup v2 Docker defaults to a private cgroup namespace.
-        sed '/^name:/d; /^  cgroup: private$/d' "$repo/images/compose.yaml" >"$state/compose.yaml"
-        docker-compose --project-name cluster-os --file "$state/compose.yaml" --file "$state/knobs.json" "$@"
+    local program=(docker-compose)
+    if has_compose_1; then
+        compose_1 "$@"
+        return
     fi
+    if has_compose_plugin; then program=(docker compose); fi
+    # Docker from the snap reads files only in the home directory.
+    "${program[@]}" --project-name cluster-os --file "$repo/images/compose.yaml" --file - "$@" < <(additions)
+}
+
+# docker-compose 1.29 reads only files. It rejects the keys `name` and `cgroup`, so they are removed: --project-name sets
+# the name, and on cgroup v2 Docker defaults to a private cgroup namespace. It warns of a label that its files lack.
+compose_1() {
+    sed '/^name:/d; /^  cgroup: private$/d' "$repo/images/compose.yaml" >"$state/compose.yaml"
+    (
+        umask 077
+        additions | jq --arg name "$label" '.volumes = (.services | with_entries(.key += "-var" | .value = {labels: {($name): "yes"}}))' \
+            >"$state/knobs.json"
+    )
+    docker-compose --project-name cluster-os --file "$state/compose.yaml" --file "$state/knobs.json" "$@"
+}
+
+# `remove_outdated NODE...` removes those containers whose image or settings have changed. docker-compose 1.29 cannot
+# replace them on Docker 26 or later: it stops and renames one, and crashes with "KeyError: 'ContainerConfig'".
+remove_outdated() {
+    local node hashes outdated=()
+    hashes=$(compose_1 config --hash '*') || return
+    for node; do
+        docker container inspect "cluster-os-$node" >/dev/null 2>&1 || continue
+        grep -qxF "$node $(inspect "${node#node}" '.Config.Labels["com.docker.compose.config-hash"]')" <<<"$hashes" || outdated+=("$node")
+    done
+    [ "${#outdated[@]}" = 0 ] || compose_1 rm --stop --force "${outdated[@]}"
+}
+
+# `start_nodes NODE...` starts these nodes, and replaces those that have changed.
+start_nodes() {
+    local -x CLUSTEROS_LAB=yes
+    if has_compose_1; then remove_outdated "$@" || return; fi
+    compose up -d "$@"
 }
 
 # --- commands ------------------------------------------------------------------------------------------------------
@@ -134,7 +218,11 @@ up() {
         export CLUSTEROS_START_PERIOD=${CLUSTEROS_START_PERIOD:-${k3s_wait_limit}s}
         wait_limit=${LAB_WAIT:-$k3s_wait_limit}
     fi
+    dns=$(servers_for_docker) || exit
     [ -n "${CLUSTEROS_IMAGE:-}" ] || build_image
+    choose_port CLUSTEROS_API_PORT 127.0.0.1 6443 tcp
+    choose_port CLUSTEROS_GOSSIP_PORT 0.0.0.0 7946 tcp udp
+    choose_port CLUSTEROS_WIREGUARD_PORT 0.0.0.0 51820 udp
 
     warn_of_knobs "$variable_knob"
     # Only root could restore them.
@@ -142,7 +230,7 @@ up() {
     for ((k = 1; k <= n; k++)); do nodes+=("node$k"); done
     # docker-compose 1.29 creates the volumes of all nodes.
     for k in {1..5}; do make_volume "$k"; done
-    CLUSTEROS_LAB=yes compose up -d "${nodes[@]}" 9>&- || fail "unable to start the nodes: see above; $lab logs node1 shows more"
+    start_nodes "${nodes[@]}" 9>&- || fail "unable to start the nodes: see above; correct that and repeat this command, or run $lab down"
 
     meet "$n"
     conclude "$((SECONDS - started_at))" "$lab up --k3s stable"

@@ -1,6 +1,9 @@
 # Connects the lab's bridge to the host, and for `up --internet` to the host's networks, by NAT. images/lab.sh sources
-# this file, and defines $state, $bridge and $net.
+# this file, and defines $repo, $state, $bridge and $net.
 # shellcheck shell=bash disable=SC2154
+
+# shellcheck source=images/lib/name-servers.sh
+. "$repo/images/lib/name-servers.sh"
 
 has_internet() { [ -e "$state/resolv.conf" ]; }
 
@@ -9,22 +12,14 @@ host_address() { printf '%s.1\n' "${net%.*}"; }
 # The address goes with the bridge.
 add_host_address() { ip address replace "$(host_address)/24" dev "$bridge"; }
 
-# `routable_servers FILE` prints those name servers of a resolv.conf that a node can reach. Nodes have only IPv4.
-routable_servers() { awk '$1 == "nameserver" && $2 ~ /^[0-9.]+$/ && $2 !~ /^(127|0)\./ { print $2 }' "$1" 2>/dev/null || true; }
-
-# Writes the nodes' resolv.conf. systemd-resolved and NetworkManager list the servers behind their local ones in /run.
+# Writes the nodes' resolv.conf.
 store_name_servers() {
-    local file server servers=${LAB_DNS:-}
-    for file in /etc/resolv.conf /run/systemd/resolve/resolv.conf /run/NetworkManager/no-stub-resolv.conf; do
-        [ -n "$servers" ] || servers=$(routable_servers "$file")
-    done
+    local servers
+    servers=$(name_servers) || exit
     if [ -z "$servers" ]; then
         has_internet || fail "unable to find a name server for the nodes: this host has only local ones, or none; set LAB_DNS=ADDRESS"
         return
     fi
-    for server in $servers; do
-        [[ $server =~ ^([0-9]{1,3}\.){3}[0-9]{1,3}$ ]] || fail "unable to use LAB_DNS: '$server' is not an IPv4 address; correct it"
-    done
     # shellcheck disable=SC2086 # each server is one argument
     printf 'nameserver %s\n' $servers >"$state/resolv.conf"
 }
