@@ -14,14 +14,14 @@ jobs:
     container:
       image: rust:1.95-bookworm
       options: --privileged --init
-      volumes: [/tmp, /var/tmp, /var/lib, "/usr/local/lib/android:/unused/android", "/usr/share/dotnet:/unused/dotnet"]
+      volumes: [/tmp, /var/tmp, /var/lib, "/usr/local/lib/android:/unused/android", "/usr/share/dotnet:/unused/dotnet", "/lib/modules:/runner/lib/modules:ro"]
     strategy:
       fail-fast: false
       matrix:
         subject: [init, kubernetes, lint, machine, node, sim]
     steps:
       # The tests also build the last release.
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with: { fetch-depth: 0, persist-credentials: false }
       - uses: ./.github/actions/prepare
       - uses: Swatinem/rust-cache@v2
@@ -30,6 +30,6 @@ jobs:
           cache-directories: target/releases
           save-if: ${{ github.ref == 'refs/heads/main' }}
       - run: NEED=all tests/run.sh ${{ matrix.subject }}
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         if: failure()
         with: { name: "logs-${{ matrix.subject }}", path: target/test-logs }

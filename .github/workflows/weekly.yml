@@ -14,17 +14,17 @@ jobs:
     container:
       image: rust:1.95-bookworm
       options: --privileged --init
-      volumes: [/tmp, /var/tmp, /var/lib, "/usr/local/lib/android:/unused/android", "/usr/share/dotnet:/unused/dotnet"]
+      volumes: [/tmp, /var/tmp, /var/lib, "/usr/local/lib/android:/unused/android", "/usr/share/dotnet:/unused/dotnet", "/lib/modules:/runner/lib/modules:ro"]
     strategy:
       fail-fast: false
       matrix:
         half: [release-data, release-upgrades]
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with: { fetch-depth: 0, persist-credentials: false }
       - uses: ./.github/actions/prepare
       - run: NEED=all tests/run.sh ${{ matrix.half }}
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         if: failure()
         with: { name: "logs-${{ matrix.half }}", path: target/test-logs }
 
@@ -34,28 +34,28 @@ jobs:
     container:
       image: rust:1.95-bookworm
       options: --privileged --init
-      volumes: [/tmp, /var/tmp, /var/lib, "/usr/local/lib/android:/unused/android", "/usr/share/dotnet:/unused/dotnet"]
+      volumes: [/tmp, /var/tmp, /var/lib, "/usr/local/lib/android:/unused/android", "/usr/share/dotnet:/unused/dotnet", "/lib/modules:/runner/lib/modules:ro"]
     strategy:
       fail-fast: false
       matrix:
         part: [0, 1, 2, 3]
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with: { fetch-depth: 0, persist-credentials: false }
       - uses: ./.github/actions/prepare
       - run: |
           tests/run.sh --list weekly | sort -k 3,3nr | awk 'NR % ${{ strategy.job-total }} == ${{ matrix.part }} { print $1 }' | xargs tests/run.sh
         shell: bash
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         if: failure()
         with: { name: "logs-weekly-${{ matrix.part }}", path: target/test-logs }
 
-  # The nodes run on the runner itself, because a container cannot load modules. Only the builds need Debian.
+  # The nodes run on the runner itself, as on a user's Ubuntu. Only the builds need Debian.
   k3s:
     runs-on: ubuntu-24.04
     timeout-minutes: 180
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with: { persist-credentials: false }
       - run: >-
           docker run --rm --volume "$PWD:/repo" --workdir /repo rust:1.95-bookworm
@@ -64,7 +64,7 @@ jobs:
       - run: sudo rm -rf /usr/local/lib/android /usr/share/dotnet
       - run: sudo sysctl fs.inotify.max_user_instances=1024
       - run: sudo NEED=all LAB_BIN="$PWD/target/x86_64-unknown-linux-gnu/release" tests/kubernetes/real.sh stable
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         if: failure()
         with: { name: k3s-support, path: target/test-logs/real-k3s }
 
@@ -72,7 +72,7 @@ jobs:
     runs-on: ubuntu-24.04
     container: rust:1.95-bookworm
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with: { persist-credentials: false }
       - uses: ./.github/actions/prepare
       - run: tests/lint.sh advisories
@@ -88,7 +88,7 @@ jobs:
       contents: write
       packages: write
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with: { persist-credentials: false }
       - run: |
           git config --global --add safe.directory '*'

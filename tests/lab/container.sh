@@ -9,7 +9,7 @@ export LAB_WAIT=600
 is_as_in_the_workflow() {
     [ "$(stat -f -c %T /)" = overlayfs ] || because "the root is no overlay" || return
     [ -e /sys/fs/cgroup/cgroup.type ] || because "the root cgroup is the host's, or not of version 2" || return
-    [ -e /proc/sys/net/bridge ] || because "the kernel has not loaded br_netfilter" || return
+    modprobe --dirname /runner br_netfilter || because "the container cannot load br_netfilter from its host's modules" || return
     grep -qx 1 /sys/fs/cgroup/cgroup.procs || because "the root cgroup has no process"
 }
 

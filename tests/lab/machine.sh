@@ -19,7 +19,7 @@ root=$work/root image=$work/root/image
 
 debootstrap --variant=minbase --include=podman,crun,catatonit,kmod,linux-image-cloud-amd64 trixie "$root" >"$work/log" 2>&1 ||
     fail "unable to install Debian 13: $(tail -n 3 "$work/log")"
-debian_root "$image" binutils busybox-static ca-certificates conntrack iproute2 ipset iptables iputils-ping jq perl procps \
+debian_root "$image" binutils busybox-static ca-certificates conntrack iproute2 ipset iptables iputils-ping jq kmod perl procps \
     python3 wireguard-tools >"$work/log" 2>&1 || fail "unable to install Debian 12: $(tail -n 3 "$work/log")"
 
 # The suites look for the sources and the debug programs where they were compiled.
@@ -37,9 +37,9 @@ install -D --strip -t "$image$bin" "$bin"/{clusteros-init,logd,initctl}
 
 # The container gets the same volumes as in the workflow.
 volumes=$(sed -n 's/.*volumes: \[\(.*\)\].*/--volume \1/p' "$repo/.github/workflows/ci.yml" | sed 's/, / --volume /g')
+# Podman does not create a missing one.
+mkdir -p "$root"/usr/{local/lib/android,share/dotnet}
 cat >"$root/checks" <<END
-# Docker loads it on a host, and only with it does iptables see the lab's packets.
-modprobe br_netfilter
 podman --cgroup-manager=cgroupfs --events-backend=none run --rm --privileged --init --network=none --log-driver=none $volumes \\
     --env LAB_BIN=/test/bin --env API_SERVER=/test/api-server --env NEED=all --env 'CHECKS=${CHECKS:-}' \\
     --rootfs /image:O '$repo/tests/lab/container.sh'

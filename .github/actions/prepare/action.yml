@@ -9,6 +9,15 @@ runs:
     # The runner has about 20 GB free, and above 85 % a full disk is a finding. The job mounts these from the runner.
     - run: rm -rf /unused/*/*
       shell: bash
-    - uses: mamba-org/setup-micromamba@v2
+    # Docker no longer loads br_netfilter, and only with it does iptables see the packets of a bridge. A job that runs
+    # nodes mounts the runner's modules.
+    - run: |
+        if [ -d /runner/lib/modules ]; then
+          apt-get update
+          apt-get install -y --no-install-recommends kmod
+          modprobe --dirname /runner br_netfilter
+        fi
+      shell: bash
+    - uses: mamba-org/setup-micromamba@v3
       with:
         init-shell: none
