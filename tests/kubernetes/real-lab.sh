@@ -73,7 +73,7 @@ lay_node() {
 
 # Prints the settings that all nodes share.
 common_settings() {
-    local local_image='pause-image: bed.invalid/pause:1' add_ons='coredns, local-storage, metrics-server, traefik'
+    local local_image='pause-image: bed.invalid/pause:1' add_ons='coredns, gateway-api-crd, local-storage, metrics-server, traefik'
     printf '%s\n' 'roles: {k3s: true}' 'firewall: {allow: [22, 80]}' "alerts: {after: ${quiet}s}"
     ((internet)) || echo "k3s: {server: {$local_image, disable: [$add_ons]}, agent: {$local_image}}"
 }

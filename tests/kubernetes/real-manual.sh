@@ -48,7 +48,7 @@ k3s:
   agent: {pause-image: 'bed.invalid/pause:1'}
   server:
     pause-image: bed.invalid/pause:1
-    disable: [coredns, local-storage, metrics-server, traefik]
+    disable: [coredns, gateway-api-crd, local-storage, metrics-server, traefik]
     kube-controller-manager-arg: $leases
     kube-cloud-controller-manager-arg: $leases
     kube-scheduler-arg: $leases

@@ -69,7 +69,7 @@ adapt_compose() {
     install -D -t "$files" "$repo/tests/lab/k3s-entrypoint" "$repo/images/lib/sysctls.sh"
     install -D -m 644 -t "$files/data/agent/images" "$images"/images/*.tar
     printf '%s\n' 'k3s:' '  agent: {pause-image: bed.invalid/pause:1}' \
-        '  server: {pause-image: bed.invalid/pause:1, disable: [coredns, local-storage, metrics-server, traefik]}' >"$files/node.yaml"
+        '  server: {pause-image: bed.invalid/pause:1, disable: [coredns, gateway-api-crd, local-storage, metrics-server, traefik]}' >"$files/node.yaml"
     [ -e /sys/fs/cgroup/cgroup.controllers ] || export NODE_K3S_IGNORE=cgroup-v2
 
     if ! docker run --rm --privileged --network none --entrypoint true cluster-os-node:latest; then
