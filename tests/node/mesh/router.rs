@@ -25,7 +25,7 @@ pub const KEY: [u8; 32] = {
     let mut key = [0; 32];
     let mut n = 0;
     while n < 32 {
-        key[n] = n as u8;
+        key[n] = n as u8 + 1;
         n += 1;
     }
     key
