@@ -180,7 +180,9 @@ fn the_status_says_why_the_node_has_not_come_up() {
     assert_status_names("wg0", "choose another name with networking.interface");
 
     node.namespace.run("ip address add 10.42.0.57/24 dev lan");
-    fs::remove_file(node.root.join("etc/cluster-os/node.yaml")).expect("its configuration");
+    for file in ["etc/cluster-os/node.yaml", "var/lib/cluster-os/kept-node.yaml"] {
+        fs::remove_file(node.root.join(file)).expect("its configuration");
+    }
     assert_status_names(
         "init",
         "lan has 10.42.0.57/24; give that network another range, or choose another one for the mesh with NODE_SUBNET",
