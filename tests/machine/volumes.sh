@@ -11,6 +11,8 @@ set -uo pipefail
 
 # shellcheck source=tests/machine/machines.sh
 . "$(dirname "${BASH_SOURCE[0]}")/machines.sh"
+# shellcheck source=tests/machine/kubelet.sh
+. "$repo/tests/machine/kubelet.sh"
 target=iqn.2026-01.invalid.test:disk
 
 # The packages of the servers are only unpacked, because they would start services on the host.
@@ -25,43 +27,9 @@ fetch_servers() (
     unpack "$run/servers" "${packages[@]}" "${libraries[@]}"
 )
 
-# Writes the disk with the parts of Kubernetes, and the image, whose k3s starts them.
+# Each start of the pod adds the boot's id to a file in each volume.
 images() {
-    local parts files=$run/files
-    parts=$("$repo/tests/kubernetes/pack.sh") || return
-    mkdir -p "$files"/{bin,net,pods} || return
-    cp -R "$parts"/{cni,lib,images} "$files" || return
-    cp "$parts"/bin/{containerd*,ctr,kubelet,runc} "$files/bin" || return
-
-    cat >"$files/containerd.toml" <<'END'
-version = 3
-root = "/var/lib/rancher/k3s/agent/containerd"
-state = "/run/k3s/containerd"
-grpc.address = "/run/k3s/containerd/containerd.sock"
-plugins.'io.containerd.cri.v1.images'.pinned_images.sandbox = "bed.invalid/pause:1"
-plugins.'io.containerd.cri.v1.runtime'.cni = { bin_dirs = ["/opt/parts/cni"], conf_dir = "/opt/parts/net" }
-END
-
-    cat >"$files/net/10-pods.conflist" <<'END'
-{"name": "cbr0", "cniVersion": "1.0.0", "plugins": [
- {"type": "bridge", "bridge": "cni0", "isDefaultGateway": true, "ipam": {"type": "host-local", "subnet": "10.42.0.0/24"}},
- {"type": "bandwidth", "capabilities": {"bandwidth": true}}]}
-END
-
-    cat >"$files/kubelet.yaml" <<'END'
-apiVersion: kubelet.config.k8s.io/v1beta1
-kind: KubeletConfiguration
-containerRuntimeEndpoint: unix:///run/k3s/containerd/containerd.sock
-staticPodPath: /opt/parts/pods
-enableServer: false
-authentication: {webhook: {enabled: false}}
-authorization: {mode: AlwaysAllow}
-resolvConf: ""
-runtimeRequestTimeout: 10m
-END
-
-    # Each start of the pod adds the boot's id to a file in each volume.
-    cat >"$files/pods/writer.yaml" <<'END'
+    kubelet_images <<'END'
 apiVersion: v1
 kind: Pod
 metadata:
@@ -83,28 +51,6 @@ spec:
   - {name: nfs, nfs: {server: 10.99.0.254, path: /export}}
   - {name: memory, hostPath: {path: /storage, type: DirectoryOrCreate}}
 END
-
-    # node-agent knows the shims of k3s by their directory. The image of the pod comes from the partition config.
-    # shellcheck disable=SC2016 # the machine's shell expands it
-    k3s_script version=v1.34.3+k3s1 'start() {
-        bin=/var/lib/rancher/k3s/data/parts/bin
-        [ -e $bin/kubelet ] || { mkdir -p $bin && mount --bind /opt/parts/bin $bin; }
-        cp -n /opt/parts/lib/* /usr/lib/x86_64-linux-gnu/
-        export PATH=$bin:$PATH GOGC=400
-        env -u NOTIFY_SOCKET containerd --config /opt/parts/containerd.toml >>/var/log/containerd.log 2>&1 &
-        for archive in /opt/parts/images/pause.tar /var/lib/rancher/k3s/agent/images/*.tar; do
-            until ctr -a /run/k3s/containerd/containerd.sock -n k8s.io images import --local "$archive"; do sleep 5; done
-        done
-        exec kubelet --config /opt/parts/kubelet.yaml --housekeeping-interval=5m >>/var/log/kubelet.log 2>&1
-    }' >"$run/kubelet"
-
-    first --k3s "$run/kubelet" || return
-    new_disk || return
-    truncate -s 4G "$run/disks/node1.img" || return
-    mke2fs -q -t ext4 -L parts -d "$files" "$run/disks/node1.second" 1G || return
-    mmd -i "$run/disks/node1.img@@513M" ::images || return
-    mcopy -i "$run/disks/node1.img@@513M" "$files/images/busybox.tar" ::images || return
-    printf '[unit.k3s-node]\nenabled = false\n' | mcopy -i "$run/disks/node1.img@@513M" - ::units.d/k3s.toml
 }
 
 # `server COMMAND...` replaces this shell with a program of the servers' packages, which gets a /run of its own.
@@ -124,8 +70,7 @@ NFSv4 { Graceless = true; RecoveryRoot = "$run/recovery"; Only_Numeric_Owners = 
 EXPORT { Export_Id = 1; Path = "$run/export"; Pseudo = /export; Access_Type = RW; Squash = None; SecType = sys; FSAL { Name = VFS; } }
 END
 
-    APPLIANCE_CONFIG=$'  bootstrap: true\nroles: {k3s: true}\ndisks: {/opt/parts: {label: parts}}' APPLIANCE_MEMORY=2048 \
-        APPLIANCE_QEMU='-cpu max' power_on || return
+    power_on_with_kubelet || return
 
     server ganesha.nfsd -F -f "$run/ganesha.conf" -L "$run/ganesha.log" -p /run/ganesha.pid >"$run/servers.log" 2>&1 &
     server tgtd --foreground --iscsi portal=10.99.0.254:3260 >>"$run/servers.log" 2>&1 &

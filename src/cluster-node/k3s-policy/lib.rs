@@ -43,6 +43,8 @@ pub use requirements::finding::{Finding, Fix, Need, State};
 pub use requirements::plan::plan;
 pub use requirements::{advice, catalog, cgroups, checker, containerd, facts, finding, plan, table};
 pub use role::Role;
-pub use settings::{cluster_settings, config_values, configuration, disabled_components, environment, ranges};
+pub use settings::{
+    cluster_settings, config_values, configuration, disabled_components, environment, memory, options, ranges,
+};
 pub use stop::{containers, killed_pods, leftovers, stop_budget};
 pub use tags::{TAG, TagValues};

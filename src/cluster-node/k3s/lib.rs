@@ -22,6 +22,7 @@ mod kubernetes;
 pub mod lan_address;
 mod leaks;
 pub mod lease;
+mod options;
 mod plan;
 mod record_seal;
 mod registration;

@@ -6,11 +6,12 @@ use std::path::Path;
 
 use log::info;
 
-use crate::lan_address;
 use crate::plan::Plan;
 use crate::token::required_token;
+use crate::{lan_address, options};
 use k3s_policy::configuration::{self, CONFIG_PATH, HEADER, Inputs};
 use k3s_policy::facts::Facts;
+use k3s_policy::memory::{self, Memory};
 use k3s_policy::role::Start;
 use node::failure::{is_temporary, unwritable};
 use node::files::{self, Location};
@@ -34,6 +35,8 @@ pub(super) fn configure(paths: &Paths, plan: &Plan, facts: &Facts, begin: &Start
     files::replace(&path, token.as_str(), true, Location::Run).map_err(|error| unwritable(&path, &error))?;
 
     let lan = lan_address::present(&plan.config, plan.config.networking.subnet);
+    let mut arguments = facts.arguments.clone();
+    arguments.extend(memory_arguments(paths, plan).into_iter().map(|argument| ("kubelet-arg", argument)));
     let text = configuration::text(&Inputs {
         role: plan.role,
         start: begin,
@@ -45,7 +48,7 @@ pub(super) fn configure(paths: &Paths, plan: &Plan, facts: &Facts, begin: &Start
         interface: &plan.config.networking.interface,
         ranges: plan.ranges,
         token_file: TOKEN_PATH,
-        arguments: &facts.arguments,
+        arguments: &arguments,
         extra: plan.extra(),
     });
 
@@ -53,6 +56,15 @@ pub(super) fn configure(paths: &Paths, plan: &Plan, facts: &Facts, begin: &Start
     k3s_ranges::store(paths, plan.ranges);
     lan_address::store(paths, lan);
     Ok(address)
+}
+
+/// The arguments by which kubelet keeps memory from the pods.
+fn memory_arguments(paths: &Paths, plan: &Plan) -> Vec<String> {
+    let (Some(host), Some(own)) = (node::memory::of_host(), node::memory::own()) else { return Vec::new() };
+    let memory = Memory { host_bytes: host.total_bytes, own_bytes: own.total_bytes, is_machine: paths.is_machine() };
+
+    let options = options::read(paths, plan.extra());
+    memory::kubelet_arguments(plan.role, memory, &options, &options::kubelet_configurations(paths, &options))
 }
 
 /// Whether the config.yaml with which k3s was last started has `address` in a list, such as `tls-san`.

@@ -22,6 +22,7 @@ mod host_resources;
 pub mod http;
 pub mod lock;
 pub mod machine;
+pub mod memory;
 pub mod notify;
 pub mod paths;
 pub mod rpc;

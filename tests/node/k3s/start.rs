@@ -454,3 +454,28 @@ fn on_overlayfs_another_snapshotter_is_chosen() {
     let expected = format!("snapshotter: \"{}\"\n", if fuse { "fuse-overlayfs" } else { "native" });
     assert!(yaml.contains(&expected), "{yaml}{}", result.err);
 }
+
+#[test]
+fn kubelet_keeps_memory_for_the_node_unless_the_owner_has_decided() {
+    need!(kit::no_namespaces());
+
+    let sandbox = Sandbox::new("memory", &[("NODE_BOOTSTRAP", "true")]);
+    let kubelet_dir = "var/lib/rancher/k3s/agent/etc/kubelet.conf.d";
+    let arguments = || {
+        let result = sandbox.run(&["k3s"]);
+        assert_eq!(result.code, Some(0), "{}", result.err);
+        let yaml = sandbox.text("etc/rancher/k3s/config.yaml");
+        ["\"system-reserved=memory=", "\"eviction-hard=memory.available<"].map(|start| yaml.contains(start))
+    };
+
+    sandbox.write(&format!("{kubelet_dir}/00-k3s-defaults.conf"), "evictionHard: {nodefs.available: 5%}");
+    sandbox.write(&format!("{kubelet_dir}/60-own.conf.old"), "systemReserved: {memory: 1Gi}");
+    assert_eq!(arguments(), [true, true]);
+
+    sandbox.write(&format!("{kubelet_dir}/own/60-own.conf"), "evictionHard: {memory.available: 1Gi}");
+    assert_eq!(arguments(), [true, false]);
+
+    sandbox.write("etc/kubelet.yaml", "kubeReserved: {memory: 1Gi}");
+    sandbox.write("etc/rancher/k3s/config.yaml.d/own.yaml", "kubelet-arg+: [config=/etc/kubelet.yaml]");
+    assert_eq!(arguments(), [false, false]);
+}

@@ -5,8 +5,6 @@ use std::time::Duration;
 
 use log::warn;
 
-use crate::summary::own;
-
 /// The memory that a restore leaves to others.
 const RESERVE_BYTES: u64 = 64 << 20;
 /// restic cannot take the reserve within this time. It can between two of its reports.
@@ -20,7 +18,7 @@ pub(super) fn yield_to_pods() {
 /// Whether restic must stop, because the node or its container is about to run out of memory. The OOM killer alone would
 /// not do: a pod without requests has the same adjustment, and may be larger.
 pub(super) fn is_short() -> bool {
-    let is_short = own::memory().is_some_and(|it| it.total_bytes.saturating_sub(it.used_bytes) < RESERVE_BYTES);
+    let is_short = node::memory::own().is_some_and(|it| it.total_bytes.saturating_sub(it.used_bytes) < RESERVE_BYTES);
     if is_short {
         warn!("less than {} MiB of memory are left; stopping restic, so that no pod is killed", RESERVE_BYTES >> 20);
     }

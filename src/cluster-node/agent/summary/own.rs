@@ -39,7 +39,7 @@ fn run(paths: &Paths, send: impl Fn(Stage)) {
         uptime_seconds: Some(uptime()),
         load: read("/proc/loadavg").split(' ').next().and_then(|load| load.parse().ok()),
         cpus: thread::available_parallelism().ok().map(usize::from),
-        memory: memory(),
+        memory: node::memory::own(),
         ..Summary::default()
     };
     send(Stage { is_final: false, summary: summary.clone() });
@@ -94,35 +94,4 @@ fn uptime() -> u64 {
         _ => 0,
     };
     clock::uptime().secs().saturating_sub(started_secs)
-}
-
-/// The memory of the container if its cgroup has a limit, otherwise that of the host.
-pub(crate) fn memory() -> Option<Usage> {
-    let info = read("/proc/meminfo");
-    // The file has KiB, which the shifts convert to bytes.
-    let total = number_after(&info, "MemTotal:")? << 10;
-    let available = number_after(&info, "MemAvailable:")? << 10;
-
-    let limited = cgroup_memory("/sys/fs/cgroup", "max", "current", "")
-        .or_else(|| cgroup_memory("/sys/fs/cgroup/memory", "limit_in_bytes", "usage_in_bytes", "total_"));
-    let host = Usage { used_bytes: total.saturating_sub(available), total_bytes: total };
-    Some(limited.filter(|it| it.total_bytes < total).unwrap_or(host))
-}
-
-/// The memory of the cgroup at `directory`, without its page cache. The two versions of cgroups differ in the names of
-/// the files, and in the prefix of the statistics that include the children.
-fn cgroup_memory(directory: &str, limit: &str, usage: &str, prefix: &str) -> Option<Usage> {
-    let file = |name: &str| read(&format!("{directory}/memory.{name}"));
-    let total_bytes = number_after(&file(limit), "")?;
-    let used = number_after(&file(usage), "")?;
-
-    let stat = file("stat");
-    let cache = ["active", "inactive"].map(|list| number_after(&stat, &format!("{prefix}{list}_file ")).unwrap_or(0));
-    Some(Usage { used_bytes: used.saturating_sub(cache.iter().sum()), total_bytes })
-}
-
-/// The number that follows `prefix` in the first line that begins with `prefix`.
-fn number_after(text: &str, prefix: &str) -> Option<u64> {
-    let rest = text.lines().find_map(|line| line.strip_prefix(prefix))?;
-    rest.split_whitespace().next()?.parse().ok()
 }

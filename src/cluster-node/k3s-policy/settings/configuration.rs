@@ -32,7 +32,7 @@ pub struct Inputs<'a> {
     pub ranges: Ranges,
     /// The path of the token.
     pub token_file: &'a str,
-    /// The settings that the checks of the host have added.
+    /// The settings that follow from the state of the host.
     pub arguments: &'a [(&'static str, String)],
     /// The operator's additions.
     pub extra: &'a ExtraConfig,

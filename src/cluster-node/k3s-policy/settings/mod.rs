@@ -6,4 +6,6 @@ pub mod config_values;
 pub mod configuration;
 pub mod disabled_components;
 pub mod environment;
+pub mod memory;
+pub mod options;
 pub mod ranges;

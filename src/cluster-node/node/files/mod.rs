@@ -304,6 +304,20 @@ pub fn entries(directory: impl AsRef<Path>) -> impl Iterator<Item = fs::DirEntry
     fs::read_dir(directory).into_iter().flatten().flatten()
 }
 
+/// The paths of all files below a directory, sorted. It follows no link to a directory.
+pub fn below(directory: &Path) -> Vec<PathBuf> {
+    let mut found = Vec::new();
+    for entry in entries(directory) {
+        if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+            found.extend(below(&entry.path()));
+        } else {
+            found.push(entry.path());
+        }
+    }
+    found.sort();
+    found
+}
+
 /// Turns the error for a missing file into success.
 pub fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
     result.or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })
