@@ -129,6 +129,20 @@ app() {
     done
 }
 
+# `has_finding_on K PATTERN` prints the findings of node K that match, and fails if there is none.
+has_finding_on() { findings_of "$1" | grep -E "$2"; }
+
+refused_manifest() {
+    local file=$LAB_STATE/node2/rancher/lib/k3s/server/manifests/shop.yaml message
+    printf '%s\n' 'apiVersion: v1' 'kind: Service' 'metadata: {name: shop}' >"$file" || return
+    await "$generous" has_finding_on 2 'cannot apply a manifest of node2: .*/shop.yaml' || return
+    message=$(has_finding_on 2 shop.yaml) || return
+    on 2 sh -c "${message##*on node2: }" | grep -F 'spec.ports: Required value' || return
+
+    printf '%s\n' 'apiVersion: v1' 'kind: ConfigMap' 'metadata: {name: shop}' >"$file" || return
+    await "$generous" is '' findings_of 2
+}
+
 # --- 3. a volume, and its backup -----------------------------------------------------------------------------------
 
 claim() {
@@ -329,6 +343,8 @@ lost_quorum() {
     note c || return
     bed_kill 1 || return
     await "$generous" sees_no_server 2 || return
+    await "$generous" has_finding_on 2 '2 of its 2 servers: node1 is missing.* on node2: node-agent etcd restore --own-data --yes' ||
+        return
     on 2 timeout 600 node-agent etcd restore --own-data --yes || return
     on 2 timeout 600 node-agent remove --yes node1 || return
     settle "$generous" 2 4 || return
@@ -395,7 +411,7 @@ prepare_host
 
 # Without an earlier release there is nothing to upgrade, so that step only starts new pods.
 if [ -n "$earlier" ]; then release_step=patch_release; else release_step=start_new_pods; fi
-steps=(ready app backup power_cut "$release_step" one_disk all_disks remove agent etcd_restore lost_quorum)
+steps=(ready app refused_manifest backup power_cut "$release_step" one_disk all_disks remove agent etcd_restore lost_quorum)
 for step in "${steps[@]}" "${manual_steps[@]}"; do
     : >"$checks/figures"
     check "${step//_/-}" "$step"

@@ -69,7 +69,7 @@ impl Survey {
             if let Some(thread) = condition_thread {
                 survey.kubernetes = thread.join().unwrap_or_default();
             }
-            survey.findings.extend(survey.kubernetes.as_ref().and_then(Condition::finding));
+            survey.add_condition();
             // If the API does not answer, the stored findings about Kubernetes are out of date, and are left out. The
             // finding about the node's condition has the cause.
             let has_api = survey.kubernetes.as_ref().is_some_and(|condition| condition.ready.is_some());
@@ -127,6 +127,20 @@ impl Survey {
             }
         }
         Survey { findings, report, kubernetes: None, inspected: None, config_code: config.err().map(|it| it.code) }
+    }
+
+    fn add_condition(&mut self) {
+        let Some(condition) = &self.kubernetes else { return };
+        self.findings.extend(condition.finding());
+
+        // The remedy for a missing member is its removal, which needs the API.
+        if condition.lost_quorum.is_some() {
+            let postponed = |it: &Finding| match it.kind {
+                Kind::Missing => Finding { remedy: format!("once etcd has its quorum, {}", it.remedy), ..it.clone() },
+                _ => it.clone(),
+            };
+            self.findings = self.findings.iter().map(postponed).collect();
+        }
     }
 
     fn add_clocks(&mut self, paths: &Paths, config: Option<&Config>, depth: Depth) {

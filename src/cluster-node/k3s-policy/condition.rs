@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::api;
 use crate::drain::objects::Node;
+use crate::servers::LostQuorum;
 use findings::{Finding, Kind};
 
 /// The conditions under which kubelet evicts pods, each with its meaning.
@@ -12,6 +13,8 @@ const PRESSURES: [(&str, &str); 3] = [
     ("MemoryPressure", "its memory is nearly used up"),
     ("PIDPressure", "it has too many processes"),
 ];
+/// The Event of an eviction says what the pod has used.
+const SHOW_EVICTIONS: &str = "on a server: k3s kubectl get events -A --field-selector reason=Evicted";
 
 /// The state of this node in Kubernetes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
@@ -46,6 +49,9 @@ pub struct Condition {
     /// Whether this is an agent, and no server runs the API.
     #[serde(skip)]
     pub lacks_api: bool,
+    /// Set if the API does not answer because of etcd.
+    #[serde(skip)]
+    pub lost_quorum: Option<LostQuorum>,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde's interface")]
@@ -82,6 +88,14 @@ impl Condition {
         Condition { why: Some(why), ..Condition::default() }
     }
 
+    /// This state, explained by the loss of etcd's quorum. The servers of a cluster do not boot at the same time, so a
+    /// k3s that is starting only waits for the others, unless it `has_exited` lately.
+    #[must_use]
+    pub fn without_quorum(self, lost: LostQuorum, has_exited: bool) -> Condition {
+        let starting = if has_exited { None } else { self.starting };
+        Condition { ready: None, why: Some(lost.text.clone()), starting, lost_quorum: Some(lost), ..self }
+    }
+
     /// The state that the Node object shows; `None` if it has no condition `Ready` yet.
     pub fn of(node: &Node) -> Option<Condition> {
         let conditions = &node.status.conditions;
@@ -108,8 +122,16 @@ impl Condition {
     /// [`Condition::problem`] as a finding. If no server runs the API, the finding is cluster-wide, since all agents
     /// have the same problem.
     pub fn finding(&self) -> Option<Finding> {
+        if let Some(LostQuorum { text, remedy }) = &self.lost_quorum
+            && self.starting.is_none()
+        {
+            return Some(Finding::error(Kind::K3s, "quorum", text, remedy).cluster_wide());
+        }
+
         let text = format!("in Kubernetes this node is {}", self.problem()?);
-        let error = |key| Finding::error(Kind::K3s, key, &text, "see 'initctl logs k3s'");
+        let is_evicting = self.ready == Some(true);
+        let remedy = if is_evicting { SHOW_EVICTIONS } else { "see 'initctl logs k3s'" };
+        let error = |key| Finding::error(Kind::K3s, key, &text, remedy);
         let finding = if self.lacks_api { error("servers").cluster_wide() } else { error("") };
         Some(Finding { is_waiting: self.starting.is_some(), ..finding })
     }
@@ -146,7 +168,7 @@ impl Condition {
 mod tests {
     use serde_json::{Value, from_value, json};
 
-    use super::Condition;
+    use super::{Condition, LostQuorum};
 
     fn of(is_cordoned: bool, conditions: &Value) -> Option<Condition> {
         let node = json!({"spec": {"unschedulable": is_cordoned}, "status": {"conditions": conditions}});
@@ -162,6 +184,7 @@ mod tests {
 
         let text = "evicting pods; DiskPressure: its disk is nearly full";
         assert_eq!(state(false, "True").problem().as_deref(), Some(text));
+        assert!(state(false, "True").finding().unwrap().remedy.ends_with("reason=Evicted"));
         assert!(state(true, "False").cordoned);
         assert_eq!(state(true, "False").problem(), None);
         assert!(!state(false, "False").cordoned);
@@ -178,6 +201,23 @@ mod tests {
         let finding = later.finding().expect("it runs no pods");
         assert!(finding.is_error());
         assert!(finding.is_waiting);
+    }
+
+    #[test]
+    fn a_lost_quorum_is_wrong_unless_the_cluster_is_starting() {
+        let lost = LostQuorum { text: "b is missing".to_owned(), remedy: "restore".to_owned() };
+        let starting = Condition { starting: Some("waiting for k3s".to_owned()), ..Condition::default() };
+
+        let waiting = starting.clone().without_quorum(lost.clone(), false).finding().unwrap();
+        assert!(waiting.is_waiting);
+        assert_eq!(waiting.text, "in Kubernetes this node is not known; b is missing; waiting for k3s");
+        assert_eq!(waiting.remedy, "see 'initctl logs k3s'");
+
+        for (condition, has_exited) in [(starting, true), (Condition::default(), false)] {
+            let wrong = condition.without_quorum(lost.clone(), has_exited).finding().unwrap();
+            assert!(!wrong.is_waiting);
+            assert_eq!(wrong.to_string(), "b is missing; restore");
+        }
     }
 
     #[test]

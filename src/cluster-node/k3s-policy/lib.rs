@@ -15,6 +15,7 @@ pub mod founding;
 pub mod inspection;
 pub mod kubeconfig;
 pub mod leaks;
+pub mod log;
 pub mod probe;
 pub mod removal;
 pub mod rename;
@@ -36,7 +37,7 @@ pub mod virtual_ip;
 pub mod warnings;
 
 pub use base::mounts;
-pub use etcd::{restore, snapshot};
+pub use etcd::{restore, servers, snapshot};
 pub use renewal::certificates;
 pub use requirements::facts::Facts;
 pub use requirements::finding::{Finding, Fix, Need, State};

@@ -1,10 +1,10 @@
-//! The findings about etcd, and about the nodes, ports and budgets of Kubernetes.
+//! The findings about the nodes, ports and budgets of Kubernetes.
 
 use std::collections::BTreeSet;
 
-use super::drain::objects::{Budget, ETCD_LABEL, Node, Pod, Service};
+use super::drain::objects::{Budget, Claim, Node, Pod, Service, Volume};
 use super::drain::outcome::names;
-use super::drain::placement::matches;
+use super::drain::placement::{admits, matches};
 use super::inspection::focus::{Focus, Selection};
 use super::rename::split_id;
 use super::steward::{OUT_OF_SERVICE, UNTIL_READY};
@@ -21,6 +21,8 @@ pub struct Objects {
     pub pods: Vec<Pod>,
     pub services: Vec<Service>,
     pub budgets: Vec<Budget>,
+    /// The PersistentVolumes, if a pod waits for its node and this node may read them.
+    pub volumes: Option<Vec<Volume>>,
 }
 
 /// The members of the mesh.
@@ -57,11 +59,11 @@ pub struct OwnPort {
 
 /// All findings, the most urgent first.
 pub fn of(objects: &Objects, members: &Members, ports: &[OwnPort]) -> Vec<Finding> {
-    let mut all = Vec::from_iter(etcd(&objects.nodes, members));
+    let mut all = Vec::new();
 
     for node in &objects.nodes {
         match without_member(node, members) {
-            None => all.extend(keyed_warning("waiting", node.name(), waiting_pods(node, &objects.pods, members))),
+            None => all.extend(waiting_pods(node, objects, members)),
             message => all.extend(keyed_warning("no-member", node.name(), message)),
         }
         all.extend(keyed_warning("taint", node.name(), still_out_of_service(node)));
@@ -114,48 +116,59 @@ fn uses(pod: &Pod, own: &OwnPort) -> bool {
         && ports.any(|port| port.host_port == own.number && port.protocol == own.protocol)
 }
 
-/// Warns if the failure of one more server would cost etcd its quorum. A single server gets no warning: its owner
-/// expects no redundancy.
-fn etcd(nodes: &[Node], members: &Members) -> Option<Finding> {
-    let servers: Vec<&Node> = nodes.iter().filter(|node| node.metadata.labels.contains_key(ETCD_LABEL)).collect();
-    let is_up = |node: &Node| node.is_ready() && node.has_address_in(&members.alive);
-    let down: Vec<String> = servers.iter().filter(|node| !is_up(node)).map(|node| node.name().to_owned()).collect();
-    let all = servers.len();
-    let quorum = servers.len() / 2 + 1;
-    let up = all - down.len();
-    if all <= 1 || up > quorum {
-        return None;
-    }
-
-    let text = format!("one more failure stops Kubernetes: etcd needs {quorum} of its {all} servers, and has {up}");
-    let remedy = if down.is_empty() {
-        "add a third server".to_owned()
-    } else {
-        format!("bring back or replace {}", names(&down))
-    };
-    // The key names the servers that are down, so it changes with them. In a rolling reboot some server is always down,
-    // but no single finding then lasts long enough for an alert.
-    let key = down.iter().fold("spare".to_owned(), |key, name| format!("{key}/{name}"));
-    Some(Finding::warning(Kind::Etcd, key, text, remedy))
+/// Whether the warnings need [`Objects::volumes`].
+pub fn needs_volumes(objects: &Objects, members: &Members) -> bool {
+    let mut waiting = objects.nodes.iter().flat_map(|node| pods_waiting_for(node, &objects.pods, members));
+    waiting.any(|pod| pod.claims().next().is_some())
 }
 
-fn waiting_pods(node: &Node, pods: &[Pod], members: &Members) -> Option<String> {
+fn pods_waiting_for<'a>(node: &Node, pods: &'a [Pod], members: &Members) -> Vec<&'a Pod> {
     if node.is_ready() || node.has_address_in(&members.alive) || node.taint(OUT_OF_SERVICE).is_some() {
-        return None;
+        return Vec::new();
     }
+    pods.iter().filter(|pod| pod.spec.node_name == node.name() && waits_for_its_node(pod)).collect()
+}
 
+/// The warnings about the pods that wait for `node`: one for those that a taint frees, and one for the others.
+fn waiting_pods(node: &Node, objects: &Objects, members: &Members) -> Vec<Finding> {
     let name = node.name();
-    let waiting: Vec<String> =
-        pods.iter().filter(|pod| pod.spec.node_name == name && waits_for_its_node(pod)).map(Pod::name).collect();
+    let waiting = pods_waiting_for(node, &objects.pods, members);
+    let lacks_volumes = objects.volumes.is_none() && waiting.iter().any(|pod| pod.claims().next().is_some());
+    let (bound, free): (Vec<&Pod>, Vec<&Pod>) =
+        waiting.into_iter().partition(|pod| pod.claims().any(|claim| is_only_on(node, &claim, objects)));
+    let listed = |pods: Vec<&Pod>| names(&Vec::from_iter(pods.into_iter().map(Pod::name)));
 
-    if waiting.is_empty() {
-        return None;
+    let mut all = Vec::new();
+    if !free.is_empty() {
+        let text = format!("stateful pods wait for {name}, which does not answer: {}", listed(free));
+        let remedy = if lacks_volumes {
+            "'node-agent status' on a server says whether they can run elsewhere".to_owned()
+        } else {
+            format!(
+                "if {name} is really off, free them on a server: k3s kubectl taint node {name} \
+                 {OUT_OF_SERVICE}={UNTIL_READY}:NoExecute"
+            )
+        };
+        all.push(Finding::warning(Kind::Kubernetes, format!("waiting/{name}"), text, remedy));
     }
-    Some(format!(
-        "stateful pods wait for {name}, which does not answer: {}; if {name} is really off, free them on a \
-         server: k3s kubectl taint node {name} {OUT_OF_SERVICE}={UNTIL_READY}:NoExecute",
-        names(&waiting)
-    ))
+    if !bound.is_empty() {
+        let text = format!("pods wait for their volumes on {name}, which does not answer: {}", listed(bound));
+        let remedy = format!("start {name}; if it is gone for good, follow 'A node lost its disk' in the manual");
+        all.push(Finding::warning(Kind::Kubernetes, format!("volumes/{name}"), text, remedy));
+    }
+    all
+}
+
+/// Whether no other node than `node` can use the volume of `claim`.
+fn is_only_on(node: &Node, claim: &Claim, objects: &Objects) -> bool {
+    let is_claimed = |volume: &&Volume| {
+        volume.spec.claim_ref.as_ref().is_some_and(|it| it.namespace == claim.namespace && it.name == claim.name)
+    };
+    objects.volumes.iter().flatten().filter(is_claimed).any(|volume| {
+        let affinity = &volume.spec.node_affinity;
+        let mut users = objects.nodes.iter().filter(|it| admits(affinity, it)).map(Node::name);
+        users.next() == Some(node.name()) && users.next().is_none()
+    })
 }
 
 /// Whether Kubernetes cannot replace `pod` while its node is dead.
@@ -270,12 +283,12 @@ pub fn budget_warning(budgets: &[String]) -> Option<String> {
 mod tests {
     use serde_json::{Value, from_value, json};
 
-    use super::{ETCD_LABEL, Members, Node, OUT_OF_SERVICE, Objects, OwnPort, SERVICE_LB_LABEL, of, strict_budgets};
+    use super::{Members, Node, OUT_OF_SERVICE, Objects, OwnPort, SERVICE_LB_LABEL, of, strict_budgets};
 
-    fn node(name: &str, is_ready: bool, label: &str) -> Node {
+    fn node(name: &str, is_ready: bool) -> Node {
         let conditions = json!([{"type": "Ready", "status": if is_ready { "True" } else { "Unknown" }}]);
         let status = json!({"conditions": conditions, "addresses": [{"type": "InternalIP", "address": name}]});
-        from_value(json!({"metadata": {"name": name, "labels": {label: "true"}}, "status": status})).unwrap()
+        from_value(json!({"metadata": {"name": name}, "status": status})).unwrap()
     }
 
     fn metadata(owner: &str, label: &str) -> Value {
@@ -293,41 +306,14 @@ mod tests {
     }
 
     #[test]
-    fn etcd_needs_a_spare_server() {
-        for (servers, alive, end) in [
-            ("a", "a", ""),
-            ("ab", "ab", "needs 2 of its 2 servers, and has 2; add a third server"),
-            ("abc", "abc", ""),
-            ("abc", "ab", "needs 2 of its 3 servers, and has 2; bring back or replace c"),
-            ("abcd", "abc", "replace d"),
-            ("abcde", "abcd", ""),
-            ("abcde", "abc", "replace d, e"),
-        ] {
-            let nodes = servers.chars().map(|name| node(&name.to_string(), true, ETCD_LABEL)).collect();
-            let text = warnings(&Objects { nodes, ..Objects::default() }, alive);
-            assert!(text.ends_with(end), "{servers} {alive}: {text}");
-            assert_eq!(text.is_empty(), end.is_empty(), "{servers} {alive}: {text}");
-        }
-    }
-
-    #[test]
-    fn each_server_that_is_down_makes_another_finding() {
-        let nodes = ["a", "b", "c"].map(|name| node(name, true, ETCD_LABEL));
-        for (alive, key) in [(["a", "b"], "spare/c"), (["a", "c"], "spare/b")] {
-            let members = Members { alive: alive.map(String::from).into(), ..Members::default() };
-            assert_eq!(super::etcd(&nodes, &members).unwrap().key, key);
-        }
-    }
-
-    #[test]
     fn only_the_pods_of_a_node_that_gossip_has_lost_are_to_be_freed() {
         let pods = from_value(json!([{"metadata": metadata("StatefulSet", ""), "spec": {"nodeName": "b"}}])).unwrap();
-        let mut objects = Objects { nodes: vec![node("b", false, "")], pods, ..Objects::default() };
+        let mut objects = Objects { nodes: vec![node("b", false)], pods, ..Objects::default() };
         let text = warnings(&objects, "a");
         assert!(text.contains("wait for b, which does not answer: d/x; "), "{text}");
         assert_eq!(warnings(&objects, "ab"), "");
 
-        objects.nodes = vec![node("b", true, "")];
+        objects.nodes = vec![node("b", true)];
         objects.nodes[0].spec.taints = from_value(json!([{"key": OUT_OF_SERVICE, "effect": "NoExecute"}])).unwrap();
         let text = warnings(&objects, "ab");
         assert!(text.ends_with("out-of-service-"), "{text}");
@@ -339,8 +325,9 @@ mod tests {
         for (name, volumes, waits) in [("b", &claim, true), ("b", &json!([]), false), ("expelled", &claim, false)] {
             let pod = json!({"metadata": metadata("ReplicaSet", ""), "spec": {"nodeName": name, "volumes": volumes}});
             let objects = Objects {
-                nodes: vec![node(name, false, "")],
+                nodes: vec![node(name, false)],
                 pods: vec![from_value(pod).unwrap()],
+                volumes: Some(Vec::new()),
                 ..Objects::default()
             };
             assert_eq!(warnings(&objects, "a").contains("kubectl taint"), waits, "{name} {volumes}");
@@ -348,9 +335,35 @@ mod tests {
     }
 
     #[test]
+    fn no_taint_is_advised_for_a_pod_whose_volume_is_on_the_dead_node() {
+        let spec = json!({"nodeName": "b", "volumes": [{"persistentVolumeClaim": {"claimName": "data"}}]});
+        let pod = json!({"metadata": metadata("StatefulSet", ""), "spec": spec});
+        let volume_on = |nodes: &[&str]| {
+            let term = json!({"matchFields": [{"key": "metadata.name", "operator": "In", "values": nodes}]});
+            let affinity = json!({"required": {"nodeSelectorTerms": [term]}});
+            let spec = json!({"claimRef": {"namespace": "d", "name": "data"}, "nodeAffinity": affinity});
+            vec![from_value(json!({"spec": spec})).unwrap()]
+        };
+
+        for (volumes, end) in [
+            (Some(volume_on(&["b"])), "follow 'A node lost its disk' in the manual"),
+            (Some(volume_on(&["a", "b"])), ":NoExecute"),
+            (None, "says whether they can run elsewhere"),
+        ] {
+            let nodes = vec![node("a", true), node("b", false)];
+            let objects =
+                Objects { nodes, pods: vec![from_value(pod.clone()).unwrap()], volumes, ..Objects::default() };
+
+            let text = warnings(&objects, "a");
+            assert!(text.ends_with(end), "{text}");
+            assert_eq!(text.lines().count(), 1, "{text}");
+        }
+    }
+
+    #[test]
     fn a_node_needs_a_member() {
         for (name, is_named) in [("b", false), ("b-0123abcd", false), ("b-2", true), ("old", true)] {
-            let text = warnings(&Objects { nodes: vec![node(name, false, "")], ..Objects::default() }, "a");
+            let text = warnings(&Objects { nodes: vec![node(name, false)], ..Objects::default() }, "a");
             assert_eq!(text.ends_with(&format!("delete node {name}")), is_named, "{text}");
         }
     }
@@ -371,7 +384,7 @@ mod tests {
         ] {
             let status = json!({"loadBalancer": {"ingress": ingress}});
             let services = from_value(json!([{"metadata": metadata("", ""), "spec": spec, "status": status}])).unwrap();
-            let text = warnings(&Objects { nodes: vec![node("a", true, "")], services, ..Objects::default() }, "a");
+            let text = warnings(&Objects { nodes: vec![node("a", true)], services, ..Objects::default() }, "a");
             assert_eq!(text.ends_with("for Service d/x"), is_named, "{spec} {ingress}");
         }
 
@@ -403,7 +416,7 @@ mod tests {
                 nodes: vec![Node::default(); nodes],
                 pods: from_value(json!([{"metadata": metadata(owner, label)}])).unwrap(),
                 budgets: vec![from_value(budget).unwrap()],
-                services: Vec::new(),
+                ..Objects::default()
             };
 
             assert_eq!(strict_budgets(&objects).len(), expected, "{owner} {label} {desired} {nodes}");

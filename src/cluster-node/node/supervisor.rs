@@ -124,17 +124,22 @@ fn status_path() -> PathBuf {
 
 /// The last lines in the log of a unit, without their timestamps.
 pub fn last_log_lines(unit: &str) -> Vec<String> {
-    let tail = read_tail(&Path::new(LOG_DIR).join(format!("{unit}.log"))).unwrap_or_default();
+    log_lines_within(unit, LOG_TAIL_BYTES)
+}
+
+/// Like [`last_log_lines`], for the last `bytes` of the log.
+pub fn log_lines_within(unit: &str, bytes: u64) -> Vec<String> {
+    let tail = read_tail(&Path::new(LOG_DIR).join(format!("{unit}.log")), bytes).unwrap_or_default();
     let messages = tail.split(|byte| *byte == b'\n').filter_map(|line| line.get(TIMESTAMP_PREFIX_BYTES..));
     messages.map(|message| String::from_utf8_lossy(message).into_owned()).collect()
 }
 
-fn read_tail(path: &Path) -> io::Result<Vec<u8>> {
+fn read_tail(path: &Path, bytes: u64) -> io::Result<Vec<u8>> {
     let mut log = fs::File::open(path)?;
-    log.seek(SeekFrom::Start(log.metadata()?.len().saturating_sub(LOG_TAIL_BYTES)))?;
+    log.seek(SeekFrom::Start(log.metadata()?.len().saturating_sub(bytes)))?;
 
     let mut tail = Vec::new();
-    log.take(LOG_TAIL_BYTES).read_to_end(&mut tail)?;
+    log.take(bytes).read_to_end(&mut tail)?;
     Ok(tail)
 }
 

@@ -102,7 +102,7 @@ objects! {
     /// A node of Kubernetes.
     Node { metadata: Metadata, spec: NodeSpec, status: NodeStatus, }
     /// `NodeSpec`.
-    NodeSpec { unschedulable: bool, taints: Vec<Taint>, }
+    NodeSpec { #[serde(rename = "podCIDR")] pod_cidr: String, unschedulable: bool, taints: Vec<Taint>, }
     /// `Taint`.
     Taint { key: String, value: String, effect: String, }
     /// `NodeStatus`.
@@ -251,6 +251,18 @@ objects! {
     Namespace { metadata: Metadata, }
     /// A ConfigMap.
     ConfigMap { metadata: Metadata, data: Map, }
+    /// The record of a file in k3s's directory of manifests.
+    Addon { metadata: Metadata, spec: AddonSpec, }
+    /// `AddonSpec`.
+    AddonSpec { checksum: String, }
+    /// An Event.
+    Event {
+        #[serde(rename = "type")] kind: String,
+        reason: String,
+        involved_object: Target,
+        first_timestamp: Option<String>,
+        last_timestamp: Option<String>,
+    }
     /// A Lease.
     Lease { metadata: Metadata, spec: LeaseSpec, }
     /// `LeaseSpec`.
@@ -281,7 +293,7 @@ objects! {
     Endpoint { hostname: String, node_name: String, conditions: EndpointConditions, target_ref: Target, }
     /// `EndpointConditions`.
     EndpointConditions { ready: bool, serving: Option<bool>, }
-    /// The object behind an endpoint or an autoscaler.
+    /// The object behind an endpoint, an autoscaler or an Event.
     Target { kind: String, namespace: String, name: String, }
 
     /// A PodDisruptionBudget.
@@ -368,8 +380,17 @@ impl Node {
         &self.metadata.name
     }
 
-    pub(crate) fn is_ready(&self) -> bool {
+    pub fn is_ready(&self) -> bool {
         is_ready(&self.status.conditions)
+    }
+
+    pub fn runs_etcd(&self) -> bool {
+        self.metadata.labels.contains_key(ETCD_LABEL)
+    }
+
+    /// Its address in the mesh.
+    pub fn address(&self) -> Option<Ipv4Addr> {
+        self.mesh_address()?.parse().ok()
     }
 
     pub(crate) fn mesh_address(&self) -> Option<&str> {

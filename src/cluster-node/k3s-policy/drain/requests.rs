@@ -96,6 +96,10 @@ pub fn budgets() -> Request {
     Request::get("/apis/policy/v1/poddisruptionbudgets")
 }
 
+pub fn volumes() -> Request {
+    Request::get("/api/v1/persistentvolumes")
+}
+
 pub fn namespaces() -> Request {
     Request::get("/api/v1/namespaces")
 }

@@ -1,4 +1,5 @@
-//! Snapshots and restores of the etcd that k3s embeds.
+//! The etcd that k3s embeds: its servers, snapshots and restores.
 
 pub mod restore;
+pub mod servers;
 pub mod snapshot;

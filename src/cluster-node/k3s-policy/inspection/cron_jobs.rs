@@ -1,7 +1,10 @@
 //! Judges the last run of a CronJob. The API's times are UTC, so they sort as texts.
 
-use super::pods::Cause;
-use crate::drain::objects::{Condition, Job, Workload};
+use super::focus::Selection;
+use super::pods::{Cause, has_unlogged_exit};
+use crate::drain::objects::{Condition, Job, Pod, Workload};
+
+const JOB_LABEL: &str = "job-name";
 
 /// Whether no run has succeeded since the last one began.
 pub(super) fn is_suspect(cron: &Workload) -> bool {
@@ -9,7 +12,7 @@ pub(super) fn is_suspect(cron: &Workload) -> bool {
 }
 
 /// Why the last finished run has failed. The failure is still reported during the next run.
-pub(super) fn failure(cron: &Workload, jobs: &[Job]) -> Option<Cause> {
+pub(super) fn failure(cron: &Workload, jobs: &[Job], pods: &[Pod]) -> Option<Cause> {
     if !is_suspect(cron) {
         return None;
     }
@@ -42,8 +45,21 @@ pub(super) fn failure(cron: &Workload, jobs: &[Job]) -> Option<Cause> {
     // The logs can be read only if Kubernetes has kept the failed pods. It keeps them if the Job has used up its
     // retries, and has made a new pod for each.
     let has_pods = outcome.reason == "BackoffLimitExceeded" && template.template.spec.restart_policy == "Never";
-    let command = if has_pods { format!("logs -l job-name={name}") } else { format!("describe job {name}") };
+    let mut own_pods = pods.iter().filter(|pod| pod.controller().is_some_and(|owner| owner.uid == job.metadata.uid));
+    let command = if !has_pods {
+        format!("describe job {name}")
+    } else if own_pods.any(has_unlogged_exit) {
+        format!("describe pod -l {JOB_LABEL}={name}")
+    } else {
+        format!("logs -l {JOB_LABEL}={name}")
+    };
     Some(Cause { text: outcome.reason.clone(), command })
+}
+
+/// The pods of `job`, if it has failed.
+pub(super) fn failed_pods(job: &Job) -> Option<Selection> {
+    let labels = [(JOB_LABEL.to_owned(), job.metadata.name.clone())].into();
+    (final_condition(job)?.kind == "Failed").then(|| Selection::Labelled(job.metadata.namespace.clone(), labels))
 }
 
 /// The condition with which `job` has finished; `None` while it runs.

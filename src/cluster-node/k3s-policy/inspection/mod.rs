@@ -1,9 +1,11 @@
-//! The periodic inspection of the cluster: which server runs it, which pods it reads, and which workloads are faulty.
+//! The periodic inspection of the cluster: which server runs it, which pods it reads, and what is faulty.
 
 mod cron_jobs;
 pub mod focus;
 pub mod helm_jobs;
 pub mod lease;
+pub mod manifests;
+pub mod pod_network;
 mod pods;
 #[cfg(test)]
 mod tests;

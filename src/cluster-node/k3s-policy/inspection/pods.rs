@@ -11,6 +11,8 @@ use base::UnixTime;
 const LONG_RUN: Duration = Duration::from_secs(600);
 /// A crash loop has ended when the container has run for twice its previous run, plus this time.
 const MARGIN: Duration = Duration::from_secs(30);
+/// The exits that a container's log does not explain: it never ran, or the kernel has killed it.
+const UNLOGGED_EXITS: [&str; 3] = ["StartError", "ContainerCannotRun", "OOMKilled"];
 
 /// The time of an inspection.
 #[derive(Clone, Copy, Debug)]
@@ -67,10 +69,21 @@ fn container_crash_loop(pod: &Pod, container: &ContainerStatus, moment: Moment) 
     // The command has no `--previous`. While a container is down, plain `logs` shows its last run, and the logs of the
     // run before may be deleted already.
     let name = &container.name;
+    let command = if UNLOGGED_EXITS.contains(&end.reason.as_str()) {
+        format!("describe pod {}", pod.metadata.name)
+    } else {
+        format!("logs {} -c {name}", pod.metadata.name)
+    };
     Some(Cause {
         text: format!("its container {name} keeps exiting ({}, exit status {})", end.reason, end.exit_code),
-        command: format!("logs {} -c {name}", pod.metadata.name),
+        command,
     })
+}
+
+/// Whether a container of `pod` has ended in a way that its log does not explain.
+pub(super) fn has_unlogged_exit(pod: &Pod) -> bool {
+    let containers = pod.status.init_container_statuses.iter().chain(&pod.status.container_statuses);
+    containers.filter_map(|it| it.state.terminated.as_ref()).any(|end| UNLOGGED_EXITS.contains(&end.reason.as_str()))
 }
 
 /// Whether a pod has only just started and become ready, so that this may be the first inspection that sees it ready.

@@ -78,6 +78,39 @@ fn a_crash_loop_counts_while_the_pod_is_ready() {
 }
 
 #[test]
+fn the_log_is_advised_only_for_a_container_that_has_exited_by_itself() {
+    for (reason, command) in
+        [("Error", "logs p -c c"), ("StartError", "describe pod p"), ("OOMKilled", "describe pod p")]
+    {
+        let mut pod = ready_pod("up", 1);
+        let container = &mut pod["status"]["containerStatuses"][0];
+        container["restartCount"] = json!(2);
+        container["lastState"] = json!({"terminated": {"reason": reason}});
+
+        let findings = judge(vec![stateful_set(1, 1)], &[pod], &[]);
+        assert_eq!(findings[0].remedy, format!("on a server: k3s kubectl -n d {command}"));
+    }
+}
+
+#[test]
+fn the_same_holds_for_the_pods_of_a_cron_job() {
+    let spec = json!({"jobTemplate": {"spec": {"template": {"spec": {"restartPolicy": "Never"}}}}});
+    let cron_job = workload(CronJob, &spec, &json!({"lastScheduleTime": ago(70)}));
+    let jobs = [json!({
+        "metadata": {"name": "j", "uid": "u", "ownerReferences": [{"uid": "u"}]},
+        "status": {"conditions": [{"type": "Failed", "status": "True", "reason": "BackoffLimitExceeded"}]},
+    })];
+
+    for (reason, command) in [("Error", "logs"), ("StartError", "describe pod")] {
+        let mut pod = ready_pod("up", 1);
+        pod["status"]["containerStatuses"][0]["state"] = json!({"terminated": {"reason": reason}});
+
+        let findings = judge(vec![cron_job.clone()], &[pod], &jobs);
+        assert_eq!(findings[0].remedy, format!("on a server: k3s kubectl -n d {command} -l job-name=j"));
+    }
+}
+
+#[test]
 fn a_shortage_is_a_note_while_pods_start() {
     for (secs, severity) in [(100, Note), (200, Warning)] {
         assert_eq!(judge(vec![stateful_set(1, 3)], &[ready_pod("up", secs)], &[])[0].severity, severity);

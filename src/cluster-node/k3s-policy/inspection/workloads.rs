@@ -41,9 +41,10 @@ impl Workloads {
         self.all.iter().any(cron_jobs::is_suspect)
     }
 
-    /// The pods of the workloads that Kubernetes itself shows as incomplete.
+    /// The pods of the workloads that Kubernetes itself shows as incomplete, and those of failed Jobs.
     pub fn suspects(&self) -> Focus {
-        self.all.iter().filter(|it| it.status.ready_replicas < wanted(it)).filter_map(selection).collect()
+        let incomplete = self.all.iter().filter(|it| it.status.ready_replicas < wanted(it));
+        incomplete.filter_map(selection).chain(self.jobs.iter().filter_map(cron_jobs::failed_pods)).collect()
     }
 
     /// The findings, and the pods that the next inspection has to read again. `objects` needs only the pods of the
@@ -81,7 +82,7 @@ impl Workloads {
         if workload.kind != WorkloadKind::CronJob {
             return shortage(workload, pods, down, moment);
         }
-        let cause = cron_jobs::failure(workload, &self.jobs)?;
+        let cause = cron_jobs::failure(workload, &self.jobs, pods)?;
         Some(finding(workload, "has failed in its last run", &cause))
     }
 }

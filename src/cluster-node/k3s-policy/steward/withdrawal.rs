@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::drain::objects::{ETCD_LABEL, EndpointSlice, Node, Service};
+use crate::drain::objects::{EndpointSlice, Node, Service};
 use crate::drain::requests::{self, Chore};
 
 /// The label and its value on the EndpointSlices that follow the readiness of pods.
@@ -122,5 +122,5 @@ fn is_in_minority(alive: &BTreeSet<String>, nodes: &[Node]) -> bool {
 }
 
 fn servers(nodes: &[Node]) -> impl Iterator<Item = &Node> {
-    nodes.iter().filter(|node| node.metadata.labels.contains_key(ETCD_LABEL))
+    nodes.iter().filter(|node| node.runs_etcd())
 }

@@ -8,6 +8,7 @@ mod follower;
 mod private_k3s;
 pub mod quorum;
 mod save;
+pub(crate) mod servers;
 mod state;
 
 pub(crate) use api::{peer_members, probe_members};

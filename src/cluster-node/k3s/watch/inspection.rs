@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 
 use super::reader::Reader;
+use crate::etcd::servers;
 use crate::kubernetes::Api;
 use base::Time;
 use cluster::Status;
@@ -15,6 +16,7 @@ use k3s_policy::drain::requests;
 use k3s_policy::inspection::focus::{self, Focus};
 use k3s_policy::inspection::validity;
 use k3s_policy::inspection::workloads::{Moment, Workloads};
+use k3s_policy::servers::lack_of_spare;
 use k3s_policy::steward::REST_INTERVAL;
 use k3s_policy::warnings::{self, Members, Objects, OwnPort};
 use mesh::firewall::SSH_PORT;
@@ -155,7 +157,8 @@ pub(super) fn inspect(
     let last = if scope == Scope::Suspects { STORED.intact(paths) } else { None };
     let moment = Moment { now: clock::unix_time(), after: config.alerts().after };
     let reading = Reading::take(reader, scope, last, &members, moment)?;
-    let (inspection, focus) = reading.judge(config, &members, moment, refusal.clone());
+    let spare = lack_of_spare(&servers::beside_nodes(paths, config, &reading.objects.nodes));
+    let (inspection, focus) = reading.judge(config, &members, moment, refusal.iter().cloned().chain(spare).collect());
 
     let stored = Stored { at, validity: validity(config.alerts().after), scope, inspection, focus, refusal };
     if reader.admin.is_some() {
@@ -196,20 +199,17 @@ impl Reading {
             let pod_requests = focus::requests(&focus, known.map_or(&[], |it| &it.all));
             objects.pods = reader.pods(pod_requests)?;
         }
+        if warnings::needs_volumes(&objects, members) {
+            objects.volumes = reader.volumes()?;
+        }
         Ok(Reading { objects, workloads })
     }
 
-    /// The findings, beginning with `refusal`, and the pods that they are about.
-    fn judge(
-        self,
-        config: &Config,
-        members: &Members,
-        moment: Moment,
-        refusal: Option<Finding>,
-    ) -> (Inspection, Focus) {
+    /// The findings, beginning with those `of_etcd`, and the pods that they are about.
+    fn judge(self, config: &Config, members: &Members, moment: Moment, of_etcd: Vec<Finding>) -> (Inspection, Focus) {
         let Reading { objects, workloads } = self;
         let ports = own_ports(config);
-        let findings = refusal.into_iter().chain(warnings::of(&objects, members, &ports)).collect();
+        let findings = of_etcd.into_iter().chain(warnings::of(&objects, members, &ports)).collect();
         let mut inspection = Inspection { kinds: vec![Kind::Etcd, Kind::Kubernetes], findings };
         let mut focus = warnings::port_users(&objects, &ports);
 

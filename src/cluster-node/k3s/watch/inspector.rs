@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use log::debug;
 use tokio::time::sleep;
 
+use super::apps;
 use super::inspection::{self, Scope};
 use super::reader::Reader;
 use super::steward::server_or_rest;
@@ -116,6 +117,6 @@ impl Inspector {
             inspection::inspect(paths, config, &reader, scope, refusal)?;
         }
         self.countdown = self.countdown.checked_sub(1).unwrap_or(ROUNDS_PER_CYCLE - 1);
-        Ok(())
+        apps::check(paths, config, admin)
     }
 }

@@ -1,6 +1,7 @@
 //! Observes a running k3s: its readiness, its certificates, the clock and the cluster.
 
 pub(crate) mod addons;
+pub(crate) mod apps;
 pub(crate) mod clock;
 pub(crate) mod contact;
 pub mod evidence;

@@ -7,7 +7,7 @@ use crate::drain::client::{answer_of, in_parallel};
 use crate::kubernetes::{Api, CONTROLLER_KUBECONFIG, PROXY_KUBECONFIG};
 use config::Config;
 use k3s_policy::api::{self, Request};
-use k3s_policy::drain::objects::{Pod, Workload, WorkloadKind};
+use k3s_policy::drain::objects::{Pod, Volume, Workload, WorkloadKind};
 use k3s_policy::drain::requests;
 use k3s_policy::inspection::helm_jobs;
 use k3s_policy::inspection::workloads::{Moment, Workloads};
@@ -50,7 +50,7 @@ impl Reader {
             let budgets = admin.map(|admin| scope.spawn(move || admin.list(&requests::budgets(), until)));
 
             let nodes = self.proxy.list(&requests::nodes(), until)?;
-            Ok(Objects { nodes, pods: join(pods)?, services: join(services)?, budgets: join(budgets)? })
+            Ok(Objects { nodes, pods: join(pods)?, services: join(services)?, budgets: join(budgets)?, volumes: None })
         })
     }
 
@@ -65,6 +65,11 @@ impl Reader {
         pods.sort_by_cached_key(Pod::name);
         pods.dedup_by_key(|pod| pod.name());
         Ok(pods)
+    }
+
+    /// The PersistentVolumes; `None` on an agent, which may not read them.
+    pub(super) fn volumes(&self) -> Result<Option<Vec<Volume>>, api::Error> {
+        self.admin.as_ref().map(|admin| admin.list(&requests::volumes(), Instant::now() + self.timeout)).transpose()
     }
 
     /// The workloads that are not excluded; `None` on an agent, which may not read them.

@@ -7,6 +7,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use super::startup::Startup;
+use crate::etcd::servers::lost_quorum;
 use crate::installation::{enabled_role, living_servers, program};
 use crate::kubernetes::{Api, KUBELET_KUBECONFIG, name};
 use base::{Time, UnixTime};
@@ -16,11 +17,13 @@ use k3s_policy::api;
 use k3s_policy::condition::Condition;
 use k3s_policy::configuration::API_PORT;
 use k3s_policy::drain::requests;
+use k3s_policy::log::with_cause_of_exit;
 use node::files;
 use node::files::json::JsonFile;
 use node::start_failure::Step;
 use node::supervisor::ActiveState;
 use node::{Paths, clock, supervisor};
+use units::control::UnitStatus;
 use units::unit::UnitState;
 
 /// Timeout for the request of a health check, which waits for it.
@@ -34,6 +37,8 @@ const SLOW_API_TIME: Duration = Duration::from_secs(90);
 const REFUSAL_TIMEOUT: Duration = Duration::from_millis(500);
 /// Failures of k3s count for this long.
 const FAILURE_PERIOD: Duration = Duration::from_secs(30 * 60);
+/// How much of the log is searched for the cause of an exit. A fatal error may be followed by thousands of stacks.
+const EXIT_LOG_BYTES: u64 = 4 << 20;
 
 /// The state of this node in Kubernetes; `None` if k3s is disabled, or PID 1 has never tried to run it. With `recent`,
 /// an earlier answer "ready" is reused.
@@ -44,8 +49,9 @@ pub fn condition(paths: &Paths, config: &Config, recent: bool) -> Option<Conditi
     let is_starting_or_failed = matches!(state, Some(ActiveState::Activating | ActiveState::Failed));
     let credentials = paths.resolve(Path::new(KUBELET_KUBECONFIG));
 
+    let mut is_failing = false;
     // While an operator has stopped the unit k3s-pods, PID 1 keeps k3s waiting, so both units are checked.
-    let condition = if state == Some(ActiveState::Inactive) || supervisor::is_inactive("k3s-pods") {
+    let mut condition = if state == Some(ActiveState::Inactive) || supervisor::is_inactive("k3s-pods") {
         if !credentials.exists() {
             return None;
         }
@@ -53,6 +59,7 @@ pub fn condition(paths: &Paths, config: &Config, recent: bool) -> Option<Conditi
     } else if is_starting_or_failed && let Some(why) = failures(paths) {
         // The API is not asked: Kubernetes would show the node as Ready for another minute, and for ever if kubelet
         // runs between the failures.
+        is_failing = true;
         Condition::not_ready(why)
     } else if !credentials.exists() {
         return Some(Startup::read(paths)?.first_condition(&supervisor::last_log_lines("k3s")));
@@ -71,6 +78,11 @@ pub fn condition(paths: &Paths, config: &Config, recent: bool) -> Option<Conditi
         }
     };
 
+    let lacks_answer = is_failing || (condition.ready.is_none() && !condition.off);
+    if lacks_answer && let Some(lost) = lost_quorum(paths, config) {
+        condition = condition.without_quorum(lost, unit().is_some_and(|unit| !recent_exits(&unit).is_empty()));
+    }
+
     let drained = files::read(&paths.k3s_drained()).ok().flatten().map(|text| text.trim().to_owned());
     let is_returning = drained.is_some() && supervisor::state("k3s-node") == Some(ActiveState::Activating);
     let lacks_api = role == Role::Agent && condition.ready != Some(true) && !condition.off && are_servers_down(paths);
@@ -87,26 +99,36 @@ fn refuses_connection(server: Ipv4Addr) -> bool {
         .is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)
 }
 
-/// Says how the unit k3s has failed, if it has done so for good, or more than once lately.
-fn failures(paths: &Paths) -> Option<String> {
-    let status = supervisor::status()?;
-    let unit = status.units.iter().find(|unit| unit.name == "k3s")?;
+fn unit() -> Option<UnitStatus> {
+    supervisor::units().into_iter().find(|unit| unit.name == "k3s")
+}
+
+/// What PID 1 says about each exit of `unit` within [`FAILURE_PERIOD`].
+fn recent_exits(unit: &UnitStatus) -> Vec<&Option<String>> {
     let recent =
         unit.history.iter().filter(|entry| UnixTime::from_millis(entry.at) + FAILURE_PERIOD > clock::unix_time());
-    let failures: Vec<_> = recent.filter(|entry| entry.state == UnitState::Backoff).collect();
+    recent.filter(|entry| entry.state == UnitState::Backoff).map(|entry| &entry.why).collect()
+}
 
-    let (what, unit_cause) = match failures.last() {
+/// Says how the unit k3s has failed, if it has done so for good, or more than once lately.
+fn failures(paths: &Paths) -> Option<String> {
+    let unit = unit()?;
+    let (what, unit_cause) = match recent_exits(&unit)[..] {
         _ if unit.state == UnitState::Failed => ("has failed", &unit.why),
-        Some(last) if failures.len() > 1 && unit.state == UnitState::Up => {
-            ("is up, but has failed repeatedly", &last.why)
-        }
-        Some(last) if failures.len() > 1 => ("keeps failing", &last.why),
+        [_, .., last] if unit.state == UnitState::Up => ("is up, but has failed repeatedly", last),
+        [_, .., last] => ("keeps failing", last),
         _ => return None,
     };
-    match Step::K3s.failure(paths).or_else(|| unit_cause.clone()) {
-        Some(why) => Some(format!("k3s {what}: {why}")),
-        None => Some(format!("k3s {what}")),
+    if let Some(why) = Step::K3s.failure(paths) {
+        return Some(format!("k3s {what}: {why}"));
     }
+
+    let text = match unit_cause {
+        Some(why) => format!("k3s {what}: {why}"),
+        None => format!("k3s {what}"),
+    };
+    let runs_again = matches!(unit.state, UnitState::Starting | UnitState::Up);
+    Some(with_cause_of_exit(text, &supervisor::log_lines_within("k3s", EXIT_LOG_BYTES), runs_again))
 }
 
 /// The name of this node in Kubernetes, and whether it is a server; `None` as for [`condition`].

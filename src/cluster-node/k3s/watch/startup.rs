@@ -5,6 +5,7 @@ use std::time::Duration;
 use base::UnixTime;
 use base::duration::format_secs;
 use k3s_policy::condition::Condition;
+use k3s_policy::log::with_last_error;
 use node::state::node_restore;
 use node::{Paths, clock, supervisor};
 use units::control::UnitStatus;
@@ -13,8 +14,6 @@ use upkeep::judge::K3S_TIMEOUT;
 
 /// The time that kubelet gets to make the node Ready, once k3s is up.
 const READY_TIMEOUT: Duration = Duration::from_secs(120);
-/// The length limit of a quoted line of the log.
-const MAX_LINE_CHARS: usize = 300;
 
 /// A start of the unit k3s.
 pub(super) struct Startup {
@@ -70,22 +69,6 @@ impl Startup {
         }
         Condition::not_ready(format!("k3s has not come up in {}: {step}", format_secs(elapsed.as_secs())))
     }
-}
-
-fn with_last_error(text: String, log: &[String]) -> String {
-    match last_error(log) {
-        Some(line) => format!("{text}; its log says: {}", line.chars().take(MAX_LINE_CHARS).collect::<String>()),
-        None => text,
-    }
-}
-
-/// The last error that k3s has logged since its start. Without one, its last line, since an agent logs the refusal of
-/// its token at the level `info`.
-fn last_error(log: &[String]) -> Option<&String> {
-    // The lines after the last one of node-agent, which has executed k3s.
-    let of_k3s = log.rsplit(|line| line.starts_with("node-agent: ")).next()?;
-    let is_error = |line: &&String| line.contains("level=error") || line.contains("level=fatal");
-    of_k3s.iter().rfind(is_error).or(of_k3s.last())
 }
 
 #[cfg(test)]
