@@ -4,8 +4,8 @@
 //! `node-agent start` (`event_loop`) is level-triggered. It wakes at each gossip event, at each change of the interface,
 //! and every minute, and compares the whole membership with the whole device. [`cluster::Reconciler`] decides;
 //! `event_loop/actions.rs` performs its actions on a host, and `tests/sim/together/agent.rs` in the simulation. The
-//! tasks of the loop are [`gossip_client`], `alerts`, `backup`, `diagnostics`, `membership`, `removal`, `summary` and
-//! `upgrade`.
+//! tasks of the loop are [`gossip_client`], `alerts`, `backup`, `copies`, `diagnostics`, `membership`, `removal`,
+//! `summary` and `upgrade`.
 //!
 //! Every other command is a module of `commands`. A command reads the report of the loop, or asks the loop through a
 //! socket. The loop uses no command.
@@ -14,6 +14,7 @@
 mod alerts;
 mod backup;
 mod commands;
+mod copies;
 mod diagnostics;
 mod envelope;
 mod event_loop;

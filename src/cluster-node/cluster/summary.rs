@@ -66,6 +66,12 @@ pub struct Summary {
     /// Its cluster.yaml; `None` if its version has no such file.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub config: Option<SharedConfig>,
+    /// The copy of its data, with the holder.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub copy: Option<CopyAge>,
+    /// The copies that it holds, each with its source.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub holds: Vec<CopyAge>,
     /// The messages of its findings about etcd, nodes, ports and budgets, under the JSON key that earlier releases
     /// read.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -76,6 +82,23 @@ pub struct Summary {
     /// The number of further findings that did not fit into the datagram.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub more_findings: Option<usize>,
+}
+
+/// A copy of one node's data on another.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct CopyAge {
+    /// The name of the other node.
+    pub node: String,
+    pub age_seconds: u64,
+}
+
+impl CopyAge {
+    /// The number of copies that a summary lists.
+    const MAX_HELD: usize = 8;
+
+    fn sanitized(self) -> CopyAge {
+        CopyAge { node: printable(&self.node).chars().take(MAX_VERSION_CHARS).collect(), ..self }
+    }
 }
 
 /// The state of cluster.yaml on a node.
@@ -202,6 +225,8 @@ impl Summary {
             version: short(self.version, MAX_VERSION_CHARS),
             commit: short(self.commit, MAX_VERSION_CHARS),
             config: self.config.map(SharedConfig::sanitized),
+            copy: self.copy.map(CopyAge::sanitized),
+            holds: self.holds.into_iter().take(CopyAge::MAX_HELD).map(CopyAge::sanitized).collect(),
             warnings: self.warnings.iter().map(|text| printable(text)).collect(),
             findings: self.findings.into_iter().map(Finding::sanitized).collect(),
             ..self

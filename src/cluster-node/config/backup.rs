@@ -264,8 +264,34 @@ impl Config {
         if mistakes.is_empty() {
             return Ok(backup);
         }
-        Err(mistakes.into_iter().map(|(key, invalid)| Mistake::new(None, &format!("{KEY}.{key}"), invalid)).collect())
+        Err(without_lines(mistakes))
     }
+
+    /// The settings of a copy on another node, which is the repository `to`. It has what a backup has.
+    ///
+    /// # Errors
+    /// The mistakes of `backup.disks` and `backup.exclude`.
+    pub fn copy(&self, to: &str, password: &str, retention: Retention) -> Result<Backup, Vec<Mistake>> {
+        let stored = self.roles.capabilities.as_ref().and_then(|all| all.get(KEY)?.as_object());
+        let mut section = stored.cloned().unwrap_or_default();
+        let destination = section.get("to").and_then(Value::as_str).and_then(|to| Destination::parse(to).ok());
+        section.retain(|key, _| key == "disks" || key == "exclude");
+        section.extend([("to".to_owned(), to.into()), ("password".to_owned(), password.into())]);
+
+        match parse(&section) {
+            (Some(mut copy), mistakes) if mistakes.is_empty() => {
+                if let Some(Destination::Directory(backups)) = destination {
+                    copy.exclude.push(Exclusion::Path(backups.into()));
+                }
+                Ok(Backup { retention, ..copy })
+            }
+            (_, mistakes) => Err(without_lines(mistakes)),
+        }
+    }
+}
+
+fn without_lines(mistakes: Vec<(&str, Invalid)>) -> Vec<Mistake> {
+    mistakes.into_iter().map(|(key, invalid)| Mistake::new(None, &format!("{KEY}.{key}"), invalid)).collect()
 }
 
 fn is_set(section: &Map<String, Value>, key: &str) -> bool {

@@ -13,7 +13,7 @@ use base::text;
 
 /// The keys that can move, as cluster.yaml names them. The login password does not move, because it must also work in
 /// an older image.
-pub const KEYS: [&str; 10] = [
+pub const KEYS: [&str; 11] = [
     "firewall",
     "k3s",
     k3s_binary::KEY,
@@ -22,11 +22,12 @@ pub const KEYS: [&str; 10] = [
     "alerts",
     "upgrade",
     "backup",
+    crate::copies::KEY,
     "network.ntp",
     crate::time_zone::KEY,
 ];
 /// The [`KEYS`] whose change needs no trial. The owner may already change these in the first edit.
-const UNTRIED_KEYS: [&str; 4] = ["alerts", "upgrade", "backup", crate::time_zone::KEY];
+const UNTRIED_KEYS: [&str; 5] = ["alerts", "upgrade", "backup", crate::copies::KEY, crate::time_zone::KEY];
 /// The start of the comment in cluster.yaml that lists the digests of all moved values. It is a comment because an
 /// older version would refuse a new key.
 const DIGESTS_COMMENT: &str = "# This file replaces the values of node.yaml that have these digests:";

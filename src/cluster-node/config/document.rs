@@ -409,7 +409,7 @@ impl<'de> Visitor<'de> for RawVisitor {
 }
 
 /// The top-level keys.
-pub(crate) const SECTIONS: [&str; 20] = [
+pub(crate) const SECTIONS: [&str; 21] = [
     "identity",
     "discovery",
     "networking",
@@ -426,6 +426,7 @@ pub(crate) const SECTIONS: [&str; 20] = [
     "kernel_arguments",
     "upgrade",
     "backup",
+    "copies",
     "time_zone",
     "k3s_version",
     "gpu",

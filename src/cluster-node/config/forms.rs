@@ -11,7 +11,7 @@ use serde_json::{Map, Value};
 use crate::tree::{self, get, remove, set};
 
 /// The keys that have both forms.
-pub const KEYS: [&str; 6] = ["virtual_ip", "alerts", "upgrade", "backup", "time_zone", "k3s_version"];
+pub const KEYS: [&str; 7] = ["virtual_ip", "alerts", "upgrade", "backup", "copies", "time_zone", "k3s_version"];
 
 /// The key of the marks of [`crate::inherited`] values.
 pub const MARKS: &str = "roles.capabilities.inherited";

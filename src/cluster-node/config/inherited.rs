@@ -43,8 +43,12 @@ const CHOSEN: &str = "own";
 const STAND_IN_SECTIONS: [&str; 3] =
     ["roles.capabilities.alerts", "roles.capabilities.upgrade", "roles.capabilities.backup"];
 /// The single values that get stand-ins.
-const STAND_IN_VALUES: [&str; 3] =
-    ["login.password_hash", "roles.capabilities.time_zone", "roles.capabilities.k3s_version"];
+const STAND_IN_VALUES: [&str; 4] = [
+    "login.password_hash",
+    "roles.capabilities.copies",
+    "roles.capabilities.time_zone",
+    "roles.capabilities.k3s_version",
+];
 
 type Sections = Map<String, Value>;
 

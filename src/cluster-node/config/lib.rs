@@ -13,6 +13,7 @@ pub mod backup;
 mod capabilities;
 mod commented_section;
 pub mod common_values;
+pub mod copies;
 pub mod disks;
 mod document;
 pub mod encoding;
@@ -112,6 +113,7 @@ impl NodeYaml {
         alerts::read(reader, &sections, &mut config);
         upgrade::read(reader, &sections, &mut config);
         time_zone::read(reader, &sections, &mut config);
+        copies::read(reader, &sections, &mut config);
         k3s_version::read(reader, &sections, &mut config);
         let backup_warnings = backup::read(reader, &sections, &mut config);
 

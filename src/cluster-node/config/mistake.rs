@@ -83,7 +83,7 @@ impl Mistake {
             Some("login") => Part::Login,
             Some("firewall") => Part::Firewall,
             Some("disks") => Part::Disks,
-            Some("backup" | "time_zone" | "k3s_version" | "gpu" | "install") => Part::Ignored,
+            Some("backup" | "copies" | "time_zone" | "k3s_version" | "gpu" | "install") => Part::Ignored,
             _ if key.starts_with(K3S_BINARY_KEY) => Part::K3sBinary,
             _ => Part::Node,
         };

@@ -11,7 +11,7 @@ use crate::{Invalid, Mistake, NodeYaml, forms, inherited, placeholders};
 pub const MAX_FILE_BYTES: usize = 64 << 10;
 
 /// The keys that all machines can share, each with all that is below it.
-const SHARED_KEYS: [&str; 11] = [
+const SHARED_KEYS: [&str; 12] = [
     "login",
     "firewall",
     "k3s",
@@ -21,12 +21,13 @@ const SHARED_KEYS: [&str; 11] = [
     "alerts",
     "upgrade",
     "backup",
+    "copies",
     "network.ntp",
     "time_zone",
 ];
 /// The [`SHARED_KEYS`] that are not copied into node.yaml as [`inherited`] values. They are merged only in memory,
 /// except for the SSH keys of `login`, which are copied separately.
-const UNCOPIED_KEYS: [&str; 6] = ["login", "k3s_version", "alerts", "upgrade", "backup", "time_zone"];
+const UNCOPIED_KEYS: [&str; 7] = ["login", "k3s_version", "alerts", "upgrade", "backup", "copies", "time_zone"];
 
 /// A cluster.yaml on a machine.
 #[derive(Clone, PartialEq, Eq, Deserialize, Serialize)]

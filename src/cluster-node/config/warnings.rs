@@ -6,8 +6,8 @@
 use crate::login::Login;
 use crate::reader::{Field, Reader};
 use crate::{
-    Config, Invalid, Mistake, alerts, capabilities, firewall, k3s_version, placeholders, published, time_zone, upgrade,
-    virtual_ip,
+    Config, Invalid, Mistake, alerts, capabilities, copies, firewall, k3s_version, placeholders, published, time_zone,
+    upgrade, virtual_ip,
 };
 use k3s_policy::transition::{FLANNEL_EXTERNAL_IP, FLANNEL_HARM, Setup};
 use k3s_policy::{catalog, config_values, role};
@@ -46,6 +46,7 @@ pub(super) fn find(root: &Field, config: &Config, login: &Login, known: Vec<Mist
     for (setting, form) in [
         (capabilities::ephemeral(&at("roles")), "true or false"),
         (capabilities::open_api(&at("roles")), "true or false"),
+        (copies::stored(&at("roles")), "true or false"),
         (virtual_ip::stored(&at("roles")), "an address of a LAN, such as 192.168.1.50"),
         (time_zone::stored(&at("roles")), "the name of a time zone"),
         (k3s_version::stored(&at("roles")), "a minor version such as 1.36"),
@@ -151,6 +152,7 @@ fn unknown_capabilities(section: &Field) -> Vec<Mistake> {
             "alerts",
             "upgrade",
             "backup",
+            "copies",
             "time_zone",
             "k3s_version",
             "inherited",
@@ -160,8 +162,8 @@ fn unknown_capabilities(section: &Field) -> Vec<Mistake> {
     let mut unknown = reader.finish();
     for warning in &mut unknown {
         warning.invalid.cause =
-            "ignored, because only k3s_binary, k3s_version, ephemeral, open_api, alerts, upgrade, backup, time_zone and \
-             virtual_ip have an effect here"
+            "ignored, because only k3s_binary, k3s_version, ephemeral, open_api, alerts, upgrade, backup, copies, \
+             time_zone and virtual_ip have an effect here"
                 .to_owned();
     }
     unknown

@@ -3,7 +3,7 @@
 use crate::{disks, machine};
 use config::{Config, published};
 use findings::{Finding, Findings, Kind, Severity, message_key};
-use node::state::{alert_urls, backup, boots, keyring, stored, time_zone};
+use node::state::{alert_urls, backup, boots, copies, keyring, stored, time_zone};
 use node::{Paths, clock, supervisor};
 use units::control::status::UnitStatus;
 
@@ -24,6 +24,7 @@ const SOURCES: &[Source] = &[
     published_secrets,
     time_zone::findings,
     backup::findings,
+    copies::findings,
     units,
     alerts,
     former_urls,

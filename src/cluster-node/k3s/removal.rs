@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use log::{info, warn};
 use serde::de::DeserializeOwned;
+use serde_json::Value;
 
 use crate::address_change::has_etcd;
 use crate::drain::client::Client;
@@ -24,6 +25,7 @@ use k3s_policy::drain::{Purpose, retirement};
 use k3s_policy::removal::census::Census;
 use k3s_policy::removal::messages::{Answer, Departure, LocalVolume, Request};
 use k3s_policy::removal::quorum::{EtcdMember, Need};
+use k3s_policy::removal::rebinding::{self, StrandedVolume};
 use k3s_policy::removal::record::Record;
 use k3s_policy::removal::{Refusal, Step, View};
 use k3s_policy::role::Start;
@@ -183,12 +185,51 @@ impl<'a> Server<'a> {
         Ok(retirement::lost_volumes(&self.list(&retirement::volumes())?, &leaving, &staying, &pods))
     }
 
-    /// Performs a step that was decided on `seen`. A drain that has not succeeded is an error.
+    fn stranded(&self, name: &str) -> base::Result<Answer> {
+        let nodes = self.list(&requests::nodes())?;
+        let volumes = self.list::<Value>(&retirement::volumes())?.into_iter();
+        Ok(Answer::Stranded(volumes.filter_map(|volume| StrandedVolume::of(volume, name, &nodes)).collect()))
+    }
+
+    /// Replaces `volume` by one on the node `heir`. It goes on from wherever an earlier attempt has stopped.
+    fn rebind(
+        &self,
+        census: impl Fn() -> base::Result<Census>,
+        volume: &StrandedVolume,
+        heir: &NodeId,
+    ) -> base::Result<Answer> {
+        let seen = self.observe(self.record()?, census)?;
+        let is_of_heir = |node: &&objects::Node| seen.view.nodes_of(heir).any(|it| it.name == node.name());
+        let Some(node) = seen.nodes.iter().find(is_of_heir) else { return Ok(Answer::Refused(Refusal::Unknown)) };
+
+        let present = match self.api.read::<Value>(&volume.read().ok_or("that is no volume")?, deadline()) {
+            Err(error) if error.is_not_found() => None,
+            present => Some(present?),
+        };
+        let is_stranded = |present: &Value| volume.is(present) && rebinding::fits_no_node(present, &seen.nodes);
+        if present.as_ref().is_some_and(is_stranded) {
+            volume.deletion().iter().try_for_each(|request| self.send_unless_gone(request))?;
+        }
+        if present.as_ref().is_none_or(is_stranded) {
+            info!("the volume {} is on {} now", volume.name(), node.name());
+            self.send(&volume.creation(node))?;
+        }
+
+        let pods = volume.pods().map(|request| self.list::<Value>(&request)).transpose()?.unwrap_or_default();
+        for request in pods.iter().filter_map(|pod| volume.eviction(pod, &seen.nodes)) {
+            self.send_unless_gone(&request)?;
+        }
+        Ok(Answer::Accepted(Vec::new()))
+    }
+
+    /// Performs a step that was decided on `seen`. A drain that has not succeeded is an error. It ends with `last_copy`,
+    /// because the node reaches no holder once it is expelled.
     pub fn perform(
         &self,
         seen: &Observation,
         step: Step,
         hand_over: impl FnOnce(&NodeId),
+        last_copy: impl FnOnce(&NodeId) -> base::Result<()>,
         expel: impl FnOnce(&NodeId) -> base::Result<()>,
     ) -> base::Result<()> {
         let find_node = |name: &str| seen.nodes.iter().find(|node| node.name() == name);
@@ -202,8 +243,15 @@ impl<'a> Server<'a> {
 
                 // No pod may be left terminating: once the Node is deleted, a StatefulSet would replace such a pod
                 // while it still runs.
-                let has_succeeded = outcome.allows_reboot() && outcome.terminating.is_empty();
-                let text = outcome.text(&api.node);
+                let mut has_succeeded = outcome.allows_reboot() && outcome.terminating.is_empty();
+                let mut text = outcome.text(&api.node);
+                if has_succeeded
+                    && removal.needs_last_copy
+                    && let Err(cause) = last_copy(&removal.id)
+                {
+                    has_succeeded = false;
+                    text = cause.to_string();
+                }
                 self.store(seen.view.record.after_drain(&removal, has_succeeded, text.clone()))?;
                 if !has_succeeded {
                     return Err(text.into());
@@ -261,7 +309,10 @@ pub fn answer(paths: &Paths, request: &Request, census: impl Fn() -> base::Resul
     let server = Server::find(&host).ok_or("k3s has not started there");
     match request {
         Request::Etcd => server?.answering_etcd().map(Answer::Etcd),
+        Request::Stranded(name) => server?.stranded(name),
+        Request::Rebind(volume, heir) => server?.rebind(census, volume, heir),
         Request::Remove(ids) => server?.change(census, ids, |view| view.admit(ids)),
+        Request::Move(ids) => server?.change(census, ids, |view| Ok(view.admit(ids)?.with_last_copy(ids))),
         // Admits the removal, but keeps the old record, so nothing is stored.
         Request::Check(ids) => server?.change(census, ids, |view| view.admit(ids).map(|_| view.record.clone())),
         Request::Cancel(ids) => server?.change(census, &[], |view| view.cancel(ids)),

@@ -11,6 +11,7 @@
 
 pub mod backup;
 pub mod checks;
+pub mod copies;
 pub mod disk_health;
 pub mod disk_takeover;
 pub mod judge;

@@ -19,8 +19,12 @@ use appliance::power::Urgency;
 use appliance::reset::{self, Mode};
 use base::logging::reason;
 use base::text::printable;
+use cluster::Status;
 use config::disks::{KEPT_DIRECTORIES, LOCAL_PATH_DIRECTORY};
+use mesh::NodeId;
+use network::report::Document;
 use node::machine::appliance_status;
+use node::state::copies;
 use node::{Failure, Node, Paths, confirm, files, print_text};
 use units::unit::Goal;
 use upkeep::machine_status::Disks;
@@ -76,8 +80,31 @@ fn prepare(paths: &Paths, mode: Mode, force: bool) -> base::Result<Prepared> {
     if !force {
         let needed = |cause| format!("{cause}; to wipe it even if Kubernetes is lost, add --force");
         k3s::removal::check_wipe(paths, mode == Mode::Rejoin).map_err(needed)?;
+        require_no_last_copy(paths)?;
     }
     Ok(Prepared { node_yaml: next_node_yaml(paths, &disks(paths)?, mode)?, _locks: locks })
+}
+
+/// Fails if this machine holds the copy of a node that is not up.
+fn require_no_last_copy(paths: &Paths) -> base::Result<()> {
+    let report = Document::read(paths).ok().flatten();
+    // The others no longer answer a machine that was removed, and `remove` has asked about its copies.
+    if report.as_ref().is_some_and(|report| report.expelled_by.is_some()) {
+        return Ok(());
+    }
+
+    let peers = report.map(|report| report.peers).unwrap_or_default();
+    let is_living = |id: &NodeId| {
+        peers.iter().any(|peer| peer.node_id.as_deref() == Some(id.as_str()) && peer.status == Status::Alive.word())
+    };
+    match copies::last_copies(paths, is_living).first() {
+        Some(name) => base::bail!(
+            "it holds the last copy of {0}; start {0}, or move that data by 'node-agent remove {0} --move-to NODE'; to \
+             lose it, add --force",
+            printable(name)
+        ),
+        None => Ok(()),
+    }
 }
 
 /// The machine's disks, if the next boot is sure to find and to understand the marker that orders the reset.

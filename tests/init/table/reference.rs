@@ -43,6 +43,8 @@ const NODE_AGENT: Program = Program {
             "scheduled",
             "Make a backup if one is due, or go on with a restore. This action is for internal use",
         ),
+        ("backup", "copy", "Copy this node's data to its holder if that is due. This action is for internal use"),
+        ("backup", "adopt", "Take over the data of removed nodes. This action is for internal use"),
     ],
 };
 

@@ -43,7 +43,7 @@ fn what_has_no_effect_causes_a_warning() {
 /etc/cluster-os/node.yaml: the node starts with it, but k3s does not
 warning: line 2: networking.wifi: ignored, because a node cannot connect to Wi-Fi by itself; remove it
 warning: line 5: roles.enabled: sever is ignored, because it is no role of k3s; write server or agent
-warning: line 7: roles.capabilities.k3s_binray: ignored, because only k3s_binary, k3s_version, ephemeral, open_api, alerts, upgrade, backup, time_zone and virtual_ip have an effect here; write k3s_binary if that is meant
+warning: line 7: roles.capabilities.k3s_binray: ignored, because only k3s_binary, k3s_version, ephemeral, open_api, alerts, upgrade, backup, copies, time_zone and virtual_ip have an effect here; write k3s_binary if that is meant
 warning: line 9: k3s.ignore: k3s will not start, because kmgs is not a requirement; did you mean kmsg?
 ";
 

@@ -7,6 +7,7 @@ use std::fs::{self, File};
 use std::io;
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use log::warn;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
@@ -63,8 +64,8 @@ impl<'a> Disks<'a> {
 
     /// Runs `work` in a thread that sees snapshots in place of the directories. Its child processes see the snapshots
     /// too. Fails if a snapshot has become invalid meanwhile.
-    pub(super) fn show(&self, lock: &Lock, work: impl FnOnce() + Send) -> base::Result<()> {
-        let result = self.take_snapshots().and_then(|()| {
+    pub(super) fn show(&self, lock: &Lock, max_pause: Duration, work: impl FnOnce() + Send) -> base::Result<()> {
+        let result = self.take_snapshots(max_pause).and_then(|()| {
             let shown = view::private(|| self.with_snapshots_mounted(work));
             self.disks.iter().try_for_each(Disk::require_valid_snapshot).and(shown)
         });
@@ -72,7 +73,7 @@ impl<'a> Disks<'a> {
         result.map_err(|error| reason(&error).into())
     }
 
-    fn take_snapshots(&self) -> io::Result<()> {
+    fn take_snapshots(&self, max_pause: Duration) -> io::Result<()> {
         tool("modprobe", &["-a", "loop", "dm-snapshot"])?;
         let store_bytes = memory_bytes()? / MEMORY_PARTS / self.disks.len() as u64;
         self.disks.iter().try_for_each(|disk| disk.prepare_snapshot(store_bytes))?;
@@ -80,7 +81,10 @@ impl<'a> Disks<'a> {
         // The kernel freezes, switches tables and thaws within the single call of `resume`. With a separate `suspend`, a
         // kill could leave the file system frozen.
         let switch = || self.disks.iter().try_for_each(|disk| dmsetup(&["resume", &disk.data.name()]).map(drop));
-        if self.disks.len() == 1 { switch() } else { pause::during(self.directories, |_| switch()) }
+        if self.disks.len() == 1 {
+            return switch();
+        }
+        pause::during(self.directories, max_pause, |_| switch()).map_err(|error| pause::explained(error, max_pause))
     }
 
     /// Mounts the snapshots over the directories while `work` runs, so that restic records the usual paths.
@@ -155,7 +159,7 @@ impl Disk<'_> {
 }
 
 /// Whether a snapshot device exists. If no backup is running, a killed backup has left it behind.
-pub(super) fn exists() -> bool {
+pub(crate) fn exists() -> bool {
     Mapped::starting_with(SNAPSHOT).next().is_some()
 }
 

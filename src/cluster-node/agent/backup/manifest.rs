@@ -58,10 +58,7 @@ pub(super) fn stage_settings(
     for (from, name) in k3s::REGISTRATION_FILES.into_iter().chain([REGISTRIES]) {
         copy_if_present(&paths.resolve(Path::new(from)), &directory.join(name))?;
     }
-    let host_paths = Vec::from_iter(backup::host_paths(paths).iter().map(|path| backup::unrooted(paths, path)));
-    if !host_paths.is_empty() {
-        write(backup::HOST_PATHS_NAME, &serde_json::to_vec(&host_paths)?)?;
-    }
+    stage_host_paths(paths, directory)?;
     copy_if_present(&thefts::FILE.path(paths), &directory.join(thefts::NAME))?;
 
     // The key is read first: a node stores a theft before it stores the key that follows it.
@@ -118,6 +115,51 @@ fn withhold_keys(directory: &Path) -> io::Result<()> {
 fn holds_key(content: &[u8]) -> bool {
     let (text, _) = decode_lossy(content);
     KEYS.iter().filter_map(|key| key.rsplit('.').next()).any(|name| text.contains(name))
+}
+
+/// Like [`stage_settings`], for a copy on another node, which gets no key of the cluster and no login. An invitation and
+/// cluster.yaml give those to a successor. k3s's own secrets come only `with_etcd`, which has them anyway.
+pub(super) fn stage_for_copy(
+    paths: &Paths,
+    config: &Config,
+    directory: &Path,
+    sources: Option<Vec<String>>,
+    with_etcd: bool,
+) -> io::Result<()> {
+    let write =
+        |name: &str, content: &[u8]| files::replace_bytes(&directory.join(name), content, true, Location::State);
+
+    let node_yaml = match paths.is_machine() {
+        true => Zeroizing::new(config_state::peek(paths)?.confirmed().to_vec()),
+        false => config_store::read(paths)?.unwrap_or_default(),
+    };
+    write("node.yaml", without_secrets(&node_yaml).map_err(|cause| io::Error::other(cause.to_string()))?.as_bytes())?;
+
+    if with_etcd {
+        for (from, name) in k3s::REGISTRATION_FILES.into_iter().chain([REGISTRIES]) {
+            copy_if_present(&paths.resolve(Path::new(from)), &directory.join(name))?;
+        }
+    }
+    stage_host_paths(paths, directory)?;
+    copy_if_present(&thefts::FILE.path(paths), &directory.join(thefts::NAME))?;
+    write(MANIFEST, &serde_json::to_vec(&Manifest { auth_key: None, ..manifest(paths, config, sources) })?)
+}
+
+/// The comments go too, because one may have a former key.
+fn without_secrets(node_yaml: &[u8]) -> base::Result<String> {
+    let edited = tree::edit(node_yaml, |file| {
+        KEYS.iter().chain(&["login.password_hash"]).for_each(|key| tree::remove(file, key))
+    })?;
+    let text = decode_lossy(&edited).0;
+    Ok(text.split_inclusive('\n').filter(|line| !line.trim_start().starts_with('#')).collect())
+}
+
+fn stage_host_paths(paths: &Paths, directory: &Path) -> io::Result<()> {
+    let all = Vec::from_iter(backup::host_paths(paths).iter().map(|path| backup::unrooted(paths, path)));
+    if all.is_empty() {
+        return Ok(());
+    }
+    files::replace_bytes(&directory.join(backup::HOST_PATHS_NAME), &serde_json::to_vec(&all)?, true, Location::State)
 }
 
 fn copy_if_present(from: &Path, to: &Path) -> io::Result<()> {

@@ -7,6 +7,7 @@ mod download;
 pub(crate) mod frozen;
 pub(crate) mod host_paths;
 mod housekeeping;
+pub(crate) mod inheritance;
 mod lock;
 mod manifest;
 mod memory;

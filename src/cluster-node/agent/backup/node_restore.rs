@@ -8,6 +8,7 @@ use super::download::{self, Download, Failure};
 use super::lock::Lock;
 use super::restic::Restic;
 use super::{manifest, placement, repository, roll_call, sources};
+use crate::copies::locate;
 use crate::membership::control;
 use base::logging::reason;
 use base::text::printable;
@@ -131,6 +132,12 @@ impl Successor<'_> {
     }
 
     fn settings(&self) -> base::Result<Settings> {
+        if let Some(holder) = &self.intent.holder {
+            let mut copies = locate::predecessor(self.paths, self.config, &self.intent.series).into_iter();
+            let copy = copies.find(|settings| settings.holder() == Some(holder));
+            return copy.ok_or_else(|| format!("{holder}, which holds the copy, does not answer").into());
+        }
+
         let settings = Settings::of(self.paths, self.config)?;
         settings.ok_or_else(|| "backups are off; set backup.to and backup.password".into())
     }

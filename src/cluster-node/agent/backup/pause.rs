@@ -31,23 +31,35 @@ pub(super) struct Pause {
     pub deadline: Instant,
 }
 
-/// The error of work that does not fit into [`MAX_PAUSE`].
+/// The error of work that does not fit into the pause.
 pub(super) fn too_long() -> io::Error {
-    io::Error::other(format!("its app would have to pause for more than {} s", MAX_PAUSE.as_secs()))
+    io::ErrorKind::TimedOut.into()
+}
+
+/// Words the error of [`too_long`] for a pause with this `limit`.
+pub(super) fn explained(error: io::Error, limit: Duration) -> io::Error {
+    if error.kind() != io::ErrorKind::TimedOut || error.raw_os_error().is_some() {
+        return error;
+    }
+    io::Error::other(format!("its app would have to pause for more than {} s", limit.as_secs()))
 }
 
 /// Runs `work` while the writers of `directories` are paused.
-pub(super) fn during<T>(directories: &[&Path], work: impl FnOnce(&Pause) -> io::Result<T>) -> io::Result<T> {
+pub(super) fn during<T>(
+    directories: &[&Path],
+    limit: Duration,
+    work: impl FnOnce(&Pause) -> io::Result<T>,
+) -> io::Result<T> {
     // SIGSTOP would stop the thread that watches the deadline, so the kernel continues this process then.
     let resume = SigEvent::new(SigevNotify::SigevSignal { signal: Signal::SIGCONT, si_value: 0 });
     let mut timer = Timer::new(ClockId::CLOCK_MONOTONIC, resume)?;
-    timer.set(Expiration::OneShot(MAX_PAUSE.into()), TimerSetTimeFlags::empty())?;
+    timer.set(Expiration::OneShot(limit.into()), TimerSetTimeFlags::empty())?;
 
     // Ctrl-Z waits for the end of the pause. The new thread inherits the mask.
     let terminal_stop = SigSet::from(Signal::SIGTSTP);
     terminal_stop.thread_block()?;
 
-    let deadline = Instant::now() + MAX_PAUSE;
+    let deadline = Instant::now() + limit;
     let result = thread::scope(|scope| {
         let (report, stopped) = mpsc::channel();
         let (_at_work, work_ended) = mpsc::channel::<()>();

@@ -4,6 +4,8 @@ use log::warn;
 
 use super::lock::Lock;
 use super::restic::{Error, Restic};
+pub(crate) use crate::copies::locate::ID_CHARS;
+use crate::copies::locate::{self, is_id_or_prefix};
 use config::Config;
 use network::report::Document;
 use node::Paths;
@@ -14,9 +16,6 @@ use upkeep::backup::line::{self, Line};
 use upkeep::backup::record::Predecessor;
 use upkeep::backup::state::{Fork, State};
 
-/// The number of characters of a node's id that `backup list` shows, and that `--from` needs.
-pub(crate) const ID_CHARS: usize = 8;
-
 /// A repository and its snapshots.
 pub(crate) struct Repository {
     pub settings: Settings,
@@ -26,7 +25,39 @@ pub(crate) struct Repository {
     pub chosen: Option<String>,
 }
 
+/// Why a command finds no repository.
+pub(crate) const NONE: &str =
+    "backups are off; set backup.to and backup.password, or wait until a new cluster.yaml is applied here";
+
 impl Repository {
+    /// Opens what `from` selects at `backup.to` and among the copies on other nodes. It returns at least one. A place
+    /// that cannot be read is passed over if another can.
+    pub(crate) fn everywhere(
+        paths: &Paths,
+        config: &Config,
+        from: Option<&str>,
+        lock: Option<&Lock>,
+    ) -> base::Result<Vec<Self>> {
+        let backups =
+            Settings::of(paths, config).transpose().map(|settings| Repository::open(paths, settings?, from, lock));
+        let copies = locate::settings(paths, config, from).into_iter().map(|it| Repository::read(paths, it, lock));
+
+        let mut all = Vec::new();
+        let mut failures = Vec::new();
+        for opened in backups.into_iter().chain(copies) {
+            match opened {
+                Ok(repository) => all.push(repository),
+                Err(cause) => failures.push(cause),
+            }
+        }
+
+        if all.is_empty() {
+            return Err(failures.into_iter().next().unwrap_or_else(|| NONE.into()));
+        }
+        failures.iter().for_each(|cause| warn!("unable to read all backups: {cause}; going on with the others"));
+        Ok(all)
+    }
+
     /// Opens the repository that `from` selects: a node's name, its id, or `NAME/ID`. A bare id is looked up among the
     /// members, and then in the repository of `settings`.
     pub(crate) fn open(
@@ -64,7 +95,7 @@ impl Repository {
         lock: Option<&Lock>,
     ) -> base::Result<Repository> {
         let node = config::value::name(name).map_err(|invalid| format!("--from {from}: {invalid}"))?;
-        Repository::read(paths, Settings { backup: settings.backup.clone(), node }, lock)
+        Repository::read(paths, Settings { backup: settings.backup.clone(), node, place: settings.place.clone() }, lock)
     }
 
     fn read(paths: &Paths, mut settings: Settings, lock: Option<&Lock>) -> base::Result<Repository> {
@@ -117,10 +148,6 @@ impl Repository {
     }
 }
 
-fn is_id_or_prefix(text: &str, node_id: &str) -> bool {
-    text == node_id || (text.len() >= ID_CHARS && node_id.starts_with(text))
-}
-
 /// The name of the present or former member with this id.
 fn member_name(paths: &Paths, id: &str) -> Option<String> {
     let mut members = Vec::new();
@@ -155,7 +182,8 @@ impl Writer {
         if let Some(Fork { node_id, predecessor, is_certain }) = state.fork.clone() {
             return Writer { node_id, predecessor: Some(predecessor), is_branch: is_certain };
         }
-        let restore = node_restore::FILE.intact(paths).filter(|intent| intent.name == settings.node);
+        let restore =
+            node_restore::FILE.intact(paths).filter(|intent| intent.name == settings.node && !settings.is_copy());
         let restored = restore.and_then(|intent| intent.predecessor(all, &own_id));
 
         // An older copy of the repository may have no record of this node.

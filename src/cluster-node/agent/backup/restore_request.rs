@@ -165,6 +165,7 @@ fn prepare(
         name: request.name.to_owned(),
         series,
         position,
+        holder: repository.settings.holder().map(str::to_owned),
         is_new_cluster: request.is_new_cluster,
         was_alone: members.is_empty(),
         addresses: address.iter().chain(seeds).chain(&own_seeds).cloned().collect(),

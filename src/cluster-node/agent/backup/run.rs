@@ -1,9 +1,11 @@
 //! One backup run: saves each source, and then the settings. The snapshot of the settings carries the run's record,
 //! which lists the other snapshots of the run.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
-use log::{info, warn};
+use log::{Level, info, log, warn};
 
 use super::coverage::Coverage;
 use super::host_paths;
@@ -19,7 +21,7 @@ use base::logging::reason;
 use config::Config;
 use mesh::NodeId;
 use mesh::thefts::Digest;
-use node::state::backup::{self, FILE, Settings};
+use node::state::backup::{self, Settings};
 use node::state::{local_node, node_restore};
 use node::{Paths, clock};
 use render::size;
@@ -29,6 +31,9 @@ use upkeep::backup::node_restore::Intent;
 use upkeep::backup::record::{Position, Predecessor, Saved, Summary};
 use upkeep::backup::state::{Fork, Live, LiveCause, Rival, State};
 use upkeep::backup::volume;
+use upkeep::copies::adoption;
+use upkeep::copies::held::Volume;
+use upkeep::copies::source::Unfit;
 
 const KEEP_ADVICE: &str = "keep backup.to, backup.password, backup.env and the names of the nodes off site, \
                            such as in a password manager: without them no backup can be restored";
@@ -63,6 +68,23 @@ struct Run<'a> {
     caches: Vec<PathBuf>,
     failures: Vec<String>,
     is_full: bool,
+    /// The bytes that the holder of a copy can still take.
+    room: Option<u64>,
+    outcome: Outcome,
+}
+
+/// What a run has done.
+#[derive(Default)]
+pub(crate) struct Outcome {
+    /// The time until its record was saved; `None` if it was not.
+    pub length: Option<Duration>,
+    pub failure: Option<String>,
+    /// The size of all sources.
+    pub needed_bytes: u64,
+    /// The sources for which the holder of a copy has no room. They are no failure.
+    pub unfit: Vec<Unfit>,
+    /// What the repository has of the owner's directories.
+    pub volumes: Vec<Volume>,
 }
 
 /// The repository has stopped answering. Each further command would wait a quarter of an hour for it.
@@ -71,32 +93,58 @@ struct Unusable;
 /// Makes a backup, and records its result. Fails if a source is not saved, or if the check of the repository has
 /// failed.
 pub(crate) fn run(paths: &Paths, config: &Config, settings: &Settings, lock: &Lock) -> base::Result<()> {
+    let (outcome, state) = attempt(paths, config, settings, lock, None)?;
+    match (outcome.failure, state.check_failure) {
+        (Some(cause), _) => Err(cause.into()),
+        (None, Some(cause)) => Err(format!("the files are saved, but the check has failed: {cause}").into()),
+        (None, None) => Ok(()),
+    }
+}
+
+/// Like [`run`], for the copy on a holder that has `room` for so many bytes. Fails only if the run cannot begin.
+pub(crate) fn copy(
+    paths: &Paths,
+    config: &Config,
+    settings: &Settings,
+    lock: &Lock,
+    room: u64,
+) -> base::Result<Outcome> {
+    attempt(paths, config, settings, lock, Some(room)).map(|(outcome, _)| outcome)
+}
+
+fn attempt(
+    paths: &Paths,
+    config: &Config,
+    settings: &Settings,
+    lock: &Lock,
+    room: Option<u64>,
+) -> base::Result<(Outcome, State)> {
+    let began = Instant::now();
     memory::yield_to_pods();
 
     let mut state = settings.state(paths);
     let was_last_run_killed = state.is_unfinished;
     state.begin(clock::unix_time());
-    store(paths, &state);
+    store(paths, settings, &state);
 
     match Run::open(paths, config, settings, lock, &mut state, was_last_run_killed) {
-        Ok(run) => run.perform()?,
+        Ok(run) => {
+            let outcome = Run { room, ..run }.perform(began);
+            Ok((outcome, state))
+        }
         Err(cause) => {
             state.end(clock::unix_time(), Err(cause.clone()));
-            store(paths, &state);
-            return Err(cause);
+            store(paths, settings, &state);
+            Err(cause)
         }
-    }
-
-    match state.check_failure {
-        Some(cause) => Err(format!("the files are saved, but the check has failed: {cause}").into()),
-        None => Ok(()),
     }
 }
 
 /// Writes the state. A failure is only logged, because a disk that takes no writes needs its backup most.
-fn store(paths: &Paths, state: &State) {
-    if let Err(error) = FILE.write(paths, state) {
-        warn!("unable to write {}: {}; the status misses this backup", FILE.path(paths).display(), reason(&error));
+fn store(paths: &Paths, settings: &Settings, state: &State) {
+    let file = settings.file();
+    if let Err(error) = file.write(paths, state) {
+        warn!("unable to write {}: {}; the status misses this backup", file.path(paths).display(), reason(&error));
     }
 }
 
@@ -135,7 +183,9 @@ impl<'a> Run<'a> {
         let all = match restic.snapshots() {
             Err(Error::NoRepository) => {
                 restic.init()?;
-                info!("made the repository {}; {KEEP_ADVICE}", settings.shown_repository());
+                if !settings.is_copy() {
+                    info!("made the repository {}; {KEEP_ADVICE}", settings.shown_repository());
+                }
                 // If a backup had succeeded before, its repository is lost.
                 if state.succeeded.is_some() {
                     state.succeeded = None;
@@ -155,7 +205,7 @@ impl<'a> Run<'a> {
         }
         state.password = Some(Digest::of(settings.backup.password.as_str()));
         state.observe(&writer.node_id, &all, clock::unix_time());
-        store(paths, state);
+        store(paths, settings, state);
 
         Ok(Run {
             paths,
@@ -174,21 +224,30 @@ impl<'a> Run<'a> {
             caches: Vec::new(),
             failures: Vec::new(),
             is_full: false,
+            room: None,
+            outcome: Outcome::default(),
         })
+    }
+
+    /// The lines of a hundred copies a day would displace the rest of the agent's log.
+    fn level(&self) -> Level {
+        if self.settings.is_copy() { Level::Debug } else { Level::Info }
     }
 
     fn line(&self) -> Line<'_> {
         self.writer.line(&self.all)
     }
 
-    fn perform(mut self) -> base::Result<()> {
+    fn perform(mut self, began: Instant) -> Outcome {
         let is_repository_usable = self.save_all().is_ok();
         let result =
             if self.failures.is_empty() { Ok(self.live.clone()) } else { Err(self.failures.join(", and ").into()) };
         self.state.end(clock::unix_time(), result.clone());
-        store(self.paths, self.state);
+        store(self.paths, self.settings, self.state);
 
+        self.outcome.failure = result.err().map(|cause: base::Error| cause.to_string());
         if is_repository_usable {
+            self.outcome.length = self.state.serial.map(|_| began.elapsed());
             let may_forget = backup::ignored_settings(self.paths).is_empty();
             let retention = may_forget.then_some(self.settings.backup.retention);
             let housekeeping = Housekeeping {
@@ -200,9 +259,9 @@ impl<'a> Run<'a> {
                 replaced: &self.replaced,
             };
             housekeeping.perform(&self.writer.line(&self.all), self.state);
-            store(self.paths, self.state);
+            store(self.paths, self.settings, self.state);
         }
-        result.map(drop)
+        self.outcome
     }
 
     /// Saves all sources, and then the record. One source's failure does not stop the others.
@@ -213,7 +272,8 @@ impl<'a> Run<'a> {
         }
 
         host_paths::learn(self.paths, self.config);
-        if let Some(etcd) = sources::etcd(self.paths) {
+        let needs_etcd = !self.settings.is_copy() || sources::is_only_server(self.paths);
+        if let Some(etcd) = sources::etcd(self.paths).filter(|_| needs_etcd) {
             let saved = self.save(&[&etcd], &[]);
             etcd.clear();
             saved?;
@@ -223,13 +283,69 @@ impl<'a> Run<'a> {
         let directories = Vec::from_iter(files.iter().map(|source| source.path.as_path()));
         directories.iter().copied().for_each(aside::clear);
         let due = self.due(&directories);
-        for group in users::groups(&directories) {
-            self.save(&Vec::from_iter(group.iter().filter_map(|index| files.get(*index))), &due)?;
+        let members = |group: Vec<usize>| Vec::from_iter(group.iter().filter_map(|index| files.get(*index)));
+        let mut groups = Vec::from_iter(users::groups(&directories).into_iter().map(members));
+        if self.room.is_some() {
+            groups.sort_by_cached_key(|group| group.iter().map(|source| self.first_upload_bytes(source)).sum::<u64>());
+        }
+        for group in groups {
+            self.save(&group, &due)?;
         }
 
         let coverage = Coverage::new(self.paths, self.config, &self.settings.backup);
         self.state.omissions = coverage.omissions(&self.line(), &self.borders, &self.caches);
-        self.save_record()
+        self.save_record()?;
+        self.outcome.volumes = self.volumes(&directories);
+        Ok(())
+    }
+
+    /// The size of the last snapshot of `source` that has all files.
+    fn saved_bytes(&self, source: &Source) -> Option<u64> {
+        let is_of_source = |it: &&Snapshot| it.kind.has_data() && Path::new(&it.path) == source.path;
+        self.all.iter().rfind(is_of_source).map(|it| it.disk_bytes.unwrap_or(it.bytes))
+    }
+
+    /// The size of a source that the repository lacks; 0 for any other. Where room is short, small uploads go first.
+    fn first_upload_bytes(&self, source: &Source) -> u64 {
+        match self.saved_bytes(source) {
+            Some(_) => 0,
+            None => Tree::saved(&source.path, &source.excluded).disk_bytes,
+        }
+    }
+
+    /// Whether the holder has room for what `source` has grown by. An upload that cannot end would take the room of all
+    /// other sources.
+    fn reserve(&mut self, source: &Source, tree: &Tree) -> bool {
+        self.outcome.needed_bytes = self.outcome.needed_bytes.saturating_add(tree.disk_bytes);
+        let Some(room) = self.room else { return true };
+
+        let Some(left) = room.checked_sub(tree.disk_bytes.saturating_sub(self.saved_bytes(source).unwrap_or(0))) else {
+            self.record_unfit(source, tree);
+            return false;
+        };
+        self.room = Some(left);
+        true
+    }
+
+    fn record_unfit(&mut self, source: &Source, tree: &Tree) {
+        let name = volume::name(&source.path.to_string_lossy());
+        self.outcome.unfit.push(Unfit { name, bytes: tree.disk_bytes, has_copy: self.saved_bytes(source).is_some() });
+    }
+
+    /// The state that a move would take of each directory. This node still has the `present` ones.
+    fn volumes(&self, present: &[&Path]) -> Vec<Volume> {
+        let line = self.line();
+        let paths =
+            BTreeSet::from_iter(line.snapshots.iter().filter(|it| it.is_of_files()).map(|it| it.source.as_str()));
+        let states = paths.into_iter().filter_map(|path| adoption::state_of(&line, path, false));
+        let volume = |it: &Snapshot| Volume {
+            path: it.source.clone(),
+            bytes: it.disk_bytes.unwrap_or(it.bytes),
+            time: adoption::last_true(it),
+            kind: it.kind,
+            is_present: present.contains(&Path::new(&it.path)),
+        };
+        states.map(volume).collect()
     }
 
     /// Records that the source `name` is not saved. Returns an error if the run cannot go on.
@@ -248,7 +364,8 @@ impl<'a> Run<'a> {
         if self.state.check_failure.is_none() {
             let line = self.line();
             due.sort_by_cached_key(|directory| line.snapshots.iter().rposition(|it| Path::new(&it.path) == *directory));
-            due.truncate(DUE_SOURCES);
+            // A copy runs a hundred times a day, and leaves that to its weekly check.
+            due.truncate(if self.settings.is_copy() { 0 } else { DUE_SOURCES });
         }
         due
     }
@@ -272,6 +389,14 @@ impl<'a> Run<'a> {
         let mut trees = Vec::from_iter(group.iter().map(|source| Tree::saved(&source.path, &source.excluded)));
         self.borders.extend(trees.iter_mut().flat_map(|tree| tree.borders.drain(..)));
         self.caches.extend(trees.iter_mut().flat_map(|tree| tree.caches.drain(..)));
+        let mut by_size = Vec::from_iter(group.into_iter().zip(trees));
+        if self.room.is_some() {
+            by_size.sort_by_key(|(_, tree)| tree.disk_bytes);
+        }
+        let unfit_before = self.outcome.unfit.len();
+        let (group, trees): (Vec<_>, Vec<_>) =
+            by_size.into_iter().filter(|(source, tree)| self.reserve(source, tree)).unzip();
+        let is_torn = self.outcome.unfit.iter().skip(unfit_before).any(|unfit| unfit.has_copy);
         // Without a record, a node that is lost during its first upload could not be restored at all.
         if trees.iter().any(|tree| tree.contents.bytes > LARGE_BYTES) && self.line().snapshots.is_empty() {
             self.save_record()?;
@@ -284,7 +409,7 @@ impl<'a> Run<'a> {
             members.push(Member::new(source, tree.contents, &earlier, due.contains(&source.path.as_path())));
         }
         let mut saver = Saver::new(&self.restic, self.lock, &self.writer.node_id, &members);
-        let results = saver.save();
+        let results = saver.save(is_torn);
         let Saver { mut rejected, obstacle, .. } = saver;
 
         for (index, ((source, tree), result)) in group.iter().zip(&trees).zip(results).enumerate() {
@@ -309,6 +434,11 @@ impl<'a> Run<'a> {
         let name = volume::name(&source.path.to_string_lossy());
         let copy = match result {
             Ok(copy) => copy,
+            Err(Error::FullServer) if self.room.is_some() => {
+                self.is_full = true;
+                self.record_unfit(source, tree);
+                return Ok(());
+            }
             Err(error) => return self.record_failure(&name, &error),
         };
         self.list(source, tree, &copy);
@@ -317,7 +447,7 @@ impl<'a> Run<'a> {
         }
 
         let word = if copy.is_new { copy.kind.word() } else { "unchanged" };
-        info!("saved {name}: {}, {word}", size::format(copy.bytes));
+        log!(self.level(), "saved {name}: {}, {word}", size::format(copy.bytes));
         if copy.kind == Kind::Live {
             let cause = obstacle.map_or("another volume of its app is not saved".to_owned(), base::Error::to_string);
             self.live.push(Live { name, cause: LiveCause::Failed(cause) });
@@ -339,7 +469,8 @@ impl<'a> Run<'a> {
     /// Saves the settings, with the run's record in the snapshot's tags. The record is saved even if the settings
     /// cannot be written, because no other snapshot counts without it.
     fn save_record(&mut self) -> Result<(), Unusable> {
-        let source = sources::settings(self.paths);
+        let source =
+            if self.settings.is_copy() { sources::settings_of_copy(self.paths) } else { sources::settings(self.paths) };
         let path = source.path.to_string_lossy();
         let prepared = source.prepare(self.paths, self.config, &self.settings.backup);
         let kind = if prepared.is_ok() { Kind::Complete } else { Kind::Partial };
@@ -357,7 +488,7 @@ impl<'a> Run<'a> {
         self.state.serial = None;
         self.state.highest_serial = record.serial;
         self.state.predecessor.clone_from(&record.predecessor);
-        store(self.paths, self.state);
+        store(self.paths, self.settings, self.state);
 
         let request = Request {
             path: &path,
@@ -375,7 +506,7 @@ impl<'a> Run<'a> {
             Ok(made) => made,
             Err(error) => return self.record_failure("the record of the run", &error),
         };
-        info!("saved {path}: {}, {}", size::format(made.bytes), kind.word());
+        log!(self.level(), "saved {path}: {}, {}", size::format(made.bytes), kind.word());
         self.state.serial = Some(record.serial);
         self.saved.clear();
         self.summaries.clear();
@@ -389,7 +520,7 @@ impl<'a> Run<'a> {
     /// continue the backups under the predecessor's id.
     fn keep_id_for_a_rollback(&self) {
         let Some(intent) = node_restore::FILE.intact(self.paths) else { return };
-        if intent.name != self.settings.node || intent.series == self.writer.node_id {
+        if self.settings.is_copy() || intent.name != self.settings.node || intent.series == self.writer.node_id {
             return;
         }
 

@@ -126,7 +126,19 @@ impl<'a> Saver<'a> {
     /// Sources are read directly, unless they are busy. If they change meanwhile, they are read again, with little left
     /// to upload: from a snapshot of their disks, or else from copies aside. A first upload may take days, and no disk
     /// snapshot lasts that long, so that upload is always direct on a machine.
-    pub(super) fn save(&mut self) -> Round {
+    ///
+    /// `is_torn`: whether the app has a further source, of which the repository keeps an earlier state.
+    pub(super) fn save(&mut self, is_torn: bool) -> Round {
+        let mut round = self.read();
+        // A restore would pair the new copies with one of another time.
+        if is_torn || !is_of_one_instant(&round) {
+            let complete = round.iter_mut().flatten().filter(|copy| copy.is_new && copy.kind == Kind::Complete);
+            complete.for_each(|copy| copy.kind = Kind::Live);
+        }
+        round
+    }
+
+    fn read(&mut self) -> Round {
         let directories = Vec::from_iter(self.members.iter().map(|member| member.source.path.as_path()));
         let now = clock::unix_time();
         let is_busy = self.members.iter().any(|member| member.before.is_busy(now));
@@ -143,7 +155,7 @@ impl<'a> Saver<'a> {
             return round;
         }
 
-        let mut direct = self.read_directly(is_busy);
+        let direct = self.read_directly(is_busy);
         if direct.iter().flatten().any(|copy| copy.kind == Kind::Live) {
             let mut better = disks.as_ref().and_then(|disks| self.read_frozen(disks));
             if better.is_none() && !begins_aside {
@@ -153,12 +165,6 @@ impl<'a> Saver<'a> {
                 self.reject(direct);
                 return round;
             }
-        }
-
-        // A restore would pair the new copies with one of another time.
-        if !is_of_one_instant(&direct) {
-            let complete = direct.iter_mut().flatten().filter(|copy| copy.is_new && copy.kind == Kind::Complete);
-            complete.for_each(|copy| copy.kind = Kind::Live);
         }
         direct
     }
@@ -234,7 +240,7 @@ impl<'a> Saver<'a> {
     fn read_frozen(&mut self, disks: &Disks) -> Option<Round> {
         let mut round = Round::new();
         let lock = self.lock;
-        let shown = disks.show(lock, || round = self.read_view(&[]));
+        let shown = disks.show(lock, self.restic.max_pause(), || round = self.read_view(&[]));
         if let Err(cause) = &shown {
             warn!("unable to save from a snapshot of the disk: {cause}; trying another way");
         }
@@ -248,7 +254,7 @@ impl<'a> Saver<'a> {
 
         for _ in 0..MAX_PAUSES {
             drop(self.lock.step("copying the files that change".to_owned(), 0));
-            let aside = match Aside::take(&sources, void_since) {
+            let aside = match Aside::take(&sources, void_since, self.restic.max_pause()) {
                 Ok(Some(aside)) => aside,
                 Ok(None) => continue,
                 Err(error) => return self.accept(Round::new(), Err(reason(&error).into())),

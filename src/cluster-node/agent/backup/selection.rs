@@ -1,8 +1,12 @@
 //! Finds the backup that a name, `--from` and `--at` select, for `restore --volume` and `backup list`.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use log::warn;
+
+use super::lock::Lock;
 use super::repository::{self, Repository, Writer};
 use super::restic::Restic;
 use super::reuse::Listing;
@@ -15,6 +19,7 @@ use upkeep::backup::copy::{Kind, Snapshot};
 use upkeep::backup::line::Line;
 use upkeep::backup::part::Part;
 use upkeep::backup::volume::{self, Wanted};
+use upkeep::copies::adoption::last_true;
 
 /// The number of backups that are searched for a path. The default retention keeps fewer.
 const MAX_SEARCHED: usize = 40;
@@ -187,4 +192,32 @@ fn present_directory(paths: &Paths, config: &Config, source: &str) -> base::Resu
         }
         _ => Ok(found.pop()),
     }
+}
+
+/// The repository that has the newest consistent state of `name`, among those at `backup.to` and on other nodes. If none
+/// has any, that is the first, whose error the caller then gets.
+pub(crate) fn best_repository(
+    paths: &Paths,
+    config: &Config,
+    from: Option<&str>,
+    (name, at): (&str, &At),
+    lock: Option<&Lock>,
+) -> base::Result<Repository> {
+    let mut all = Repository::everywhere(paths, config, from, lock)?;
+    let newest = |repository: &Repository| {
+        let restic = Restic::new(paths, &repository.settings, lock).ok()?;
+        let selector = Selector::new(paths, config, repository).ok()?;
+        let selection = selector.select(&restic, name, at).ok()?;
+        Some(selection.snapshot.clone())
+    };
+
+    let states = if all.len() > 1 { Vec::from_iter(all.iter().map(newest)) } else { Vec::new() };
+    let found = || states.iter().enumerate().filter_map(|(index, state)| Some((index, state.as_ref()?)));
+    let Some((index, best)) = found().max_by_key(|(_, it)| (Reverse(it.kind), last_true(it), it.time)) else {
+        return Ok(all.swap_remove(0));
+    };
+    for (_, later) in found().filter(|(_, it)| it.kind.has_data() && it.time > last_true(best)) {
+        warn!("{}", volume::later_note(later, best));
+    }
+    Ok(all.swap_remove(index))
 }

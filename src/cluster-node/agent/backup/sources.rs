@@ -11,9 +11,12 @@ use base::mounts::Mount;
 use config::backup::{Backup, Destination, Exclusion};
 use config::disks::{KEPT_DIRECTORIES, KEPT_HOMES, LOCAL_PATH_DIRECTORY};
 use config::{Config, Platform};
+use k3s_policy::Role;
+use network::report::Document;
 use node::Paths;
 use node::machine::appliance_status;
 use node::state::backup::{self, KEPT};
+use node::state::copies;
 use upkeep::backup::copy::{ETCD, SETTINGS};
 use upkeep::backup::{host_path, volume};
 
@@ -30,6 +33,8 @@ enum Origin {
     Files,
     /// The run writes node.yaml and the like there.
     Settings,
+    /// Like `Settings`, without what would give another node this one's rights.
+    SettingsOfCopy,
     /// The run writes a snapshot of etcd there.
     Etcd,
 }
@@ -43,6 +48,16 @@ pub(crate) fn all(paths: &Paths, config: &Config, backup: &Backup) -> Vec<Source
 
 pub(super) fn settings(paths: &Paths) -> Source {
     Source { path: paths.resolve(Path::new(SETTINGS)), excluded: Vec::new(), origin: Origin::Settings }
+}
+
+pub(super) fn settings_of_copy(paths: &Paths) -> Source {
+    Source { origin: Origin::SettingsOfCopy, ..settings(paths) }
+}
+
+/// Whether no other server has etcd. Only then does a copy have it.
+pub(crate) fn is_only_server(paths: &Paths) -> bool {
+    let peers = Document::read(paths).ok().flatten().map(|report| report.peers).unwrap_or_default();
+    k3s::etcd::is_saved(paths) && !peers.iter().any(|peer| peer.k3s.as_deref() == Some(Role::Server.word()))
 }
 
 /// `None` unless this node is a server.
@@ -88,6 +103,7 @@ pub(super) fn files(paths: &Paths, config: &Config, settings: &Backup) -> Vec<So
 /// The paths that `backup.exclude` names, and the destination, each with its aliases.
 pub(super) fn excluded(paths: &Paths, config: &Config, settings: &Backup, table: &[Mount]) -> Vec<PathBuf> {
     let mut named = Vec::from_iter(destination(paths, settings));
+    named.push(paths.resolve(Path::new(copies::STORE)));
     for exclusion in &settings.exclude {
         match exclusion {
             Exclusion::Path(path) => named.push(paths.resolve(path)),
@@ -208,7 +224,7 @@ pub(super) fn require_destination(paths: &Paths, config: &Config, settings: &Bac
 }
 
 /// Fails on a machine that has booted without its data partition.
-pub(super) fn require_data_partition(paths: &Paths) -> base::Result<()> {
+pub(crate) fn require_data_partition(paths: &Paths) -> base::Result<()> {
     match appliance_status::read(paths).and_then(|status| status.in_memory) {
         Some(_) => Err("this machine runs from memory, without its data".into()),
         None => Ok(()),
@@ -237,6 +253,10 @@ impl Source {
             Origin::Etcd => {
                 manifest::require_no_new_credentials(paths, config, settings)?;
                 k3s::etcd::save_with_token(paths, &self.path)
+            }
+            Origin::SettingsOfCopy => {
+                let sources = source_paths(paths, config, settings);
+                manifest::stage_for_copy(paths, config, &self.path, sources, is_only_server(paths)).map_err(failed)
             }
             Origin::Files => {
                 if self.path.to_str().is_none() {

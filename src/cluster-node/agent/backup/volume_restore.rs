@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use super::download::{self, Download, Failure};
 use super::lock::Lock;
-use super::repository::{ID_CHARS, Repository};
+use super::repository::ID_CHARS;
 use super::restic::Restic;
 use super::selection::{self, Selection, Selector};
 use super::target::Target;
@@ -14,7 +14,6 @@ use base::bail;
 use base::logging::reason;
 use base::text::printable;
 use config::Config;
-use node::state::backup::Settings;
 use node::state::node_restore;
 use node::{Paths, confirm};
 use upkeep::backup::at::{At, ID_DIGITS};
@@ -48,7 +47,7 @@ struct Replaced {
 }
 
 /// Restores the files, and returns the report for the owner.
-pub(crate) fn volume(paths: &Paths, config: &Config, settings: Settings, request: &Request) -> base::Result<String> {
+pub(crate) fn volume(paths: &Paths, config: &Config, request: &Request) -> base::Result<String> {
     memory::yield_to_pods();
     let lock = Lock::take(paths)?;
     sources::require_data_partition(paths)?;
@@ -57,7 +56,7 @@ pub(crate) fn volume(paths: &Paths, config: &Config, settings: Settings, request
         bail!("this whole node is being restored; see 'node-agent backup status'");
     }
 
-    let repository = Repository::open(paths, settings, request.from, Some(&lock))?;
+    let repository = selection::best_repository(paths, config, request.from, (request.name, request.at), Some(&lock))?;
     let restic = Restic::new(paths, &repository.settings, Some(&lock))?;
     let selector = Selector::new(paths, config, &repository)?;
     let mut selection = selector.select(&restic, request.name, request.at)?;

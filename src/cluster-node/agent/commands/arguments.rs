@@ -469,6 +469,11 @@ pub(super) enum BackupAction {
     // The agent's child: it makes a backup if one is due, or goes on with a restore.
     #[value(hide = true)]
     Scheduled,
+    // The agent's children for the copies: one makes this node's, and one takes over the data of removed nodes.
+    #[value(hide = true)]
+    Copy,
+    #[value(hide = true)]
+    Adopt,
 }
 
 #[derive(Debug, Args)]
@@ -589,7 +594,10 @@ pub(super) struct RemoveArgs {
     /// The name or the node id of a member.
     #[arg(value_parser = lossy_text())]
     pub name: String,
-    /// Only check the quorum, and name the local volumes that would be lost.
+    /// The node that takes over its volumes. The default is the one that holds their copy.
+    #[arg(long, value_name = "NODE", conflicts_with = "cancel")]
+    pub move_to: Option<String>,
+    /// Only check the quorum, and name the local volumes that would move or be lost.
     #[arg(long)]
     pub dry_run: bool,
     /// Cancel a removal that has not begun to delete the node, and uncordon the node.
@@ -598,7 +606,7 @@ pub(super) struct RemoveArgs {
     /// Change the key even if most members are absent.
     #[arg(long, conflicts_with = "cancel")]
     pub force: bool,
-    /// Do not ask. Without a terminal, no local volume is lost unless this is given.
+    /// Do not ask. Without a terminal, no local volume moves or is lost unless this is given.
     #[arg(long)]
     pub yes: bool,
     /// As JSON.

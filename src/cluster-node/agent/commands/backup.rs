@@ -1,21 +1,25 @@
 //! `node-agent backup`.
 
+use log::{info, warn};
+use serde::Serialize;
 use serde_json::json;
 
 use super::arguments::{BackupAction as Action, BackupArgs};
 use super::remove;
 use crate::backup::coverage::Coverage;
-use crate::backup::repository::{ID_CHARS, Repository};
+use crate::backup::repository::{self, ID_CHARS, Repository};
 use crate::backup::restic::Restic;
-use crate::backup::selection::Selector;
+use crate::backup::selection::{self, Selector};
 use crate::backup::{Lock, described, frozen, host_paths, node_restore, run, sources, task};
+use crate::copies::heir;
+use crate::copies::run::{self as copy_run, Urgency};
 use base::UnixTime;
 use base::text::printable;
 use config::Config;
 use mesh::NodeId;
 use node::state::backup::{self, PROGRESS, Settings};
 use node::state::node_restore::{FILE as RESTORE, unfinished};
-use node::state::time_zone;
+use node::state::{copies, time_zone};
 use node::{Failure, Host, Paths, clock, print_json, print_text};
 use render::columns::table;
 use render::size;
@@ -61,18 +65,64 @@ pub(super) fn command(host: &Host, args: &BackupArgs) -> Result<(), Failure> {
             let advanced = Lock::take(paths).and_then(|lock| node_restore::advance(paths, config, &lock, remove));
             advanced.map_err(|cause| failure("restore this node", &cause))
         }
-        Action::Now | Action::Scheduled => {
+        Action::Now => now(paths, config).map_err(failed),
+        Action::Scheduled => {
             let settings = required(Settings::for_writing(paths, config)).map_err(failed)?;
-            let lock = Lock::take(paths).map_err(failed)?;
-            frozen::release(&lock);
-            if unfinished(paths).is_some() {
-                return Err(failed("this node is being restored; see 'node-agent backup status'".into()));
-            }
-            if action == Action::Scheduled && !task::is_due(paths, &settings) {
+            let lock = lock_for_run(paths).map_err(failed)?;
+            if !task::is_due(paths, &settings) {
                 return Ok(());
             }
             run::run(paths, config, &settings, &lock).map_err(failed)
         }
+        Action::Copy => {
+            let lock = lock_for_run(paths).map_err(failed)?;
+            if let Some(before) = copies::own(paths, config).filter(|state| copy_run::is_due(paths, state)) {
+                let cause = copy_run::run(paths, config, &lock, Urgency::Scheduled).trouble.map(|it| it.cause);
+                if let Some(cause) = cause.filter(|cause| before.trouble.is_none_or(|it| it.cause != *cause)) {
+                    info!("this node's data is not copied: {cause}; trying again");
+                }
+            }
+            Ok(())
+        }
+        Action::Adopt => {
+            heir::advance(paths, config).map_err(|cause| failure("move the data of a removed node", &cause))
+        }
+    }
+}
+
+fn lock_for_run(paths: &Paths) -> base::Result<Lock> {
+    let lock = Lock::take(paths)?;
+    frozen::release(&lock);
+    if unfinished(paths).is_some() {
+        return Err("this node is being restored; see 'node-agent backup status'".into());
+    }
+    Ok(lock)
+}
+
+/// Makes the copy, and then the backup. The copy decides the result only if backups are off.
+fn now(paths: &Paths, config: &Config) -> base::Result<()> {
+    let settings = Settings::for_writing(paths, config).transpose();
+    if copies::own(paths, config).is_none() {
+        return run::run(paths, config, &required(settings.transpose())?, &lock_for_run(paths)?);
+    }
+
+    let lock = lock_for_run(paths)?;
+    let state = copy_run::run(paths, config, &lock, Urgency::Now);
+    let problem = state.problem();
+    if let (None, Some(holder)) = (&problem, &state.holder) {
+        info!("copied this node's data to {}", printable(&holder.name));
+    }
+
+    match (settings, problem) {
+        (Some(settings), problem) => {
+            if let Some(cause) = problem.filter(|_| state.holder.is_some()) {
+                warn!("unable to copy this node's data: {cause}; making the backup");
+            }
+            run::run(paths, config, &settings?, &lock)
+        }
+        (None, Some(cause)) if state.holder.is_none() => Err(format!("{cause}, and {}", repository::NONE).into()),
+        (None, Some(cause)) => Err(cause.into()),
+        (None, None) => Ok(()),
     }
 }
 
@@ -81,8 +131,7 @@ pub(super) fn failure(verb: &str, cause: &base::Error) -> Failure {
 }
 
 pub(super) fn required(settings: base::Result<Option<Settings>>) -> base::Result<Settings> {
-    let off = "backups are off; set backup.to and backup.password, or wait until a new cluster.yaml is applied here";
-    settings?.ok_or_else(|| off.into())
+    settings?.ok_or_else(|| repository::NONE.into())
 }
 
 /// The meaning of `--at` on this node.
@@ -93,10 +142,11 @@ pub(super) fn at(paths: &Paths, when: Option<&When>) -> At {
 /// Prints the files at and below `name`, each by the name that restores it. A backup may have millions, so each is
 /// printed as it comes.
 fn list_files(paths: &Paths, config: &Config, name: &str, args: &BackupArgs) -> base::Result<()> {
-    let repository = Repository::open(paths, required(Settings::of(paths, config))?, args.from.as_deref(), None)?;
+    let at = at(paths, args.at.as_ref());
+    let repository = selection::best_repository(paths, config, args.from.as_deref(), (name, &at), None)?;
     let restic = Restic::new(paths, &repository.settings, None)?;
     let selector = Selector::new(paths, config, &repository)?;
-    let selection = selector.select(&restic, name, &at(paths, args.at.as_ref()))?;
+    let selection = selector.select(&restic, name, &at)?;
     let snapshot = selection.snapshot;
     let top = name.strip_suffix(&selection.inner).unwrap_or(name).trim_end_matches('/');
 
@@ -140,38 +190,73 @@ fn file_row(time: &str, size: &str, name: &str) -> String {
     format!("{time:19}  {size:>6}  {name}\n")
 }
 
-fn snapshots(paths: &Paths, config: &Config, from: Option<&str>) -> base::Result<Vec<Snapshot>> {
-    let repository = Repository::open(paths, required(Settings::of(paths, config))?, from, None)?;
-    Ok(match repository.chosen_line() {
-        Some(line) => line.snapshots.into_iter().chain(line.unrecorded).cloned().collect(),
-        None => repository.snapshots.unwrap_or_default(),
-    })
+/// A line of `backup list`.
+#[derive(Serialize)]
+struct Listed {
+    #[serde(flatten)]
+    snapshot: Snapshot,
+    /// The node that holds it, if it is in a copy.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    holder: Option<String>,
 }
 
-fn listed(all: &[Snapshot]) -> String {
-    let heading = ["TIME (UTC)", "ID", "KIND", "SIZE", "SOURCE", "NODE"].map(str::to_owned);
+fn snapshots(paths: &Paths, config: &Config, from: Option<&str>) -> base::Result<Vec<Listed>> {
+    let mut all = Vec::new();
+    for repository in Repository::everywhere(paths, config, from, None)? {
+        let holder = repository.settings.holder().map(str::to_owned);
+        let snapshots = match repository.chosen_line() {
+            Some(line) => line.snapshots.into_iter().chain(line.unrecorded).cloned().collect(),
+            None => repository.snapshots.unwrap_or_default(),
+        };
+        all.extend(snapshots.into_iter().map(|snapshot| Listed { snapshot, holder: holder.clone() }));
+    }
+    Ok(all)
+}
+
+fn listed(all: &[Listed]) -> String {
+    let holder = if all.iter().any(|it| it.holder.is_some()) { "COPY ON" } else { "" };
+    let heading = ["TIME (UTC)", "ID", "KIND", "SIZE", "SOURCE", "NODE", holder].map(str::to_owned);
     let mut rows = vec![heading];
     rows.extend(all.iter().map(row));
     table(&rows)
 }
 
-fn row(it: &Snapshot) -> [String; 6] {
+fn row(Listed { snapshot: it, holder }: &Listed) -> [String; 7] {
     let id = it.id.chars().take(ID_DIGITS).collect();
     let name = printable(&volume::name(&it.path));
     let node = printable(&it.node_id).chars().take(ID_CHARS).collect();
-    [date::format(it.time), id, it.kind.word().to_owned(), size::format(it.bytes), name, node]
+    let holder = printable(holder.as_deref().unwrap_or_default());
+    [date::format(it.time), id, it.kind.word().to_owned(), size::format(it.bytes), name, node, holder]
+}
+
+/// The lines of the status about this node's copy, and about those that it holds.
+fn copy_rows(paths: &Paths, config: &Config) -> Vec<(&'static str, String)> {
+    let now = clock::unix_time();
+    let mut rows = Vec::new();
+    match copies::exemption(paths, config) {
+        None => rows.extend(copies::own(paths, config).map(|state| ("copy", state.described(now)))),
+        Some(cause) if paths.is_machine() || config.is_k3s_enabled() => rows.push(("copy", format!("none: {cause}"))),
+        Some(_) => {}
+    }
+    rows.extend(copies::held(paths).iter().map(|held| ("holds", held.described(now))));
+    rows
 }
 
 /// Prints the status from what this node has stored, without asking the backup server.
 fn status(paths: &Paths, config: &Config, json: bool) -> Result<(), Failure> {
     host_paths::note_running(paths);
-    let findings = backup::findings(paths, Some(config));
+    let findings = [backup::findings(paths, Some(config)), copies::findings(paths, Some(config))].concat();
+    let (copy, holds) =
+        (copies::own(paths, config).and_then(|state| state.summary(clock::unix_time())), copies::held(paths));
     let warnings = findings.iter().map(|finding| ("warning", finding.to_string()));
     let Ok(Some(settings)) = Settings::of(paths, config) else {
         if json {
-            return print_json(&json!({"version": 1, "repository": null, "findings": findings}));
+            return print_json(
+                &json!({"version": 1, "repository": null, "copy": copy, "holds": holds, "findings": findings}),
+            );
         }
         let mut rows = vec![("repository", "none".to_owned())];
+        rows.extend(copy_rows(paths, config));
         rows.extend(warnings);
         return print_rows(rows);
     };
@@ -197,7 +282,7 @@ fn status(paths: &Paths, config: &Config, json: bool) -> Result<(), Failure> {
         return print_json(&json!({
             "version": 1, "repository": state.repository, "succeeded": succeeded, "checked": checked,
             "proved": proved, "due": due, "progress": progress, "sources": source_names, "left_out": left_out,
-            "ssh_key": ssh_key, "excluded": excluded, "caches": caches, "restore": restore, "findings": findings,
+            "ssh_key": ssh_key, "excluded": excluded, "caches": caches, "restore": restore, "copy": copy, "holds": holds, "findings": findings,
         }));
     }
 
@@ -212,6 +297,7 @@ fn status(paths: &Paths, config: &Config, json: bool) -> Result<(), Failure> {
             None => ("next backup", when(due)),
         },
     ];
+    rows.extend(copy_rows(paths, config));
     for item in restore.iter().flat_map(|intent| &intent.items) {
         rows.push((if item.is_missing() { "to restore" } else { "restore" }, item.described()));
     }

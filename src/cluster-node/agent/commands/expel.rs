@@ -9,6 +9,7 @@ use log::{info, warn};
 use serde::Serialize;
 
 use super::keys::key_change::{self, INVITE_HINT, KeyChange};
+use super::move_plan;
 use crate::gossip_client::members;
 use crate::removal::census;
 use crate::removal::client::{Server, Servers};
@@ -117,6 +118,7 @@ pub(super) fn expel(host: &Host, wanted: &str, force: bool, json: bool) -> Resul
     let members = members(paths).unwrap_or_default();
     if !force {
         check_unneeded(paths, &members, wanted).map_err(failed)?;
+        move_plan::require_no_last_copy(paths, wanted).map_err(failed)?;
     }
 
     let (recorded, progress) =

@@ -15,6 +15,7 @@ mod join;
 pub(crate) mod keys;
 mod leave;
 mod manual;
+mod move_plan;
 pub(crate) mod new_identity;
 mod nodes;
 mod remove;

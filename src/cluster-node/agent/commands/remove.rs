@@ -10,6 +10,8 @@ use serde::Serialize;
 
 use super::arguments::RemoveArgs;
 use super::keys::key_change::{self, INVITE_HINT};
+use super::move_plan::{Leaver, Move, Survey};
+use crate::copies::peers::Peers;
 use crate::gossip_client::members;
 use crate::membership::control;
 use crate::removal::census;
@@ -39,6 +41,8 @@ struct RemoveResult {
     node_ids: Vec<NodeId>,
     state: State,
     lost_volumes: Vec<LocalVolume>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    moved: Option<Move>,
     guests_to_review: Vec<Review>,
     /// The members that have not heard of the removal yet.
     away: Vec<String>,
@@ -69,7 +73,15 @@ pub(super) fn remove(host: &Host, args: &RemoveArgs) -> Result<(), Failure> {
 
 /// Removes the node that this node replaces by a restore. Its volumes are not lost, because they are restored here.
 pub(super) fn predecessor(paths: &Paths, id: &NodeId) -> base::Result<()> {
-    let args = RemoveArgs { name: id.to_string(), dry_run: false, cancel: false, force: false, yes: true, json: false };
+    let args = RemoveArgs {
+        name: id.to_string(),
+        move_to: None,
+        dry_run: false,
+        cancel: false,
+        force: false,
+        yes: true,
+        json: false,
+    };
     let loses_volumes = false;
     run(&Host::new(paths), &args, loses_volumes).map(drop)
 }
@@ -86,13 +98,13 @@ fn run(host: &Host, args: &RemoveArgs, loses_volumes: bool) -> base::Result<Remo
 
     let has_kubernetes =
         !servers.all.is_empty() || (k3s::is_in_cluster(paths, config, report.as_ref()) && !k3s::is_missing(config));
-    let lost_volumes = if has_kubernetes {
-        job.perform_by_server(&servers, loses_volumes)?
-    } else {
-        job.perform_without_kubernetes()?;
-        Vec::new()
+    let servers = has_kubernetes.then_some(&servers);
+    let (lost_volumes, moved) = match job.goal {
+        State::Cancelled => job.cancel(servers).map(|()| (Vec::new(), None))?,
+        _ if loses_volumes => job.perform_with_data(servers)?,
+        _ => job.perform(servers, false).map(|()| (Vec::new(), None))?,
     };
-    Ok(job.result(&before, lost_volumes))
+    Ok(job.result(&before, lost_volumes, moved))
 }
 
 /// What the command is to do, and with which node.
@@ -150,51 +162,105 @@ impl<'a> Job<'a> {
         Ok(())
     }
 
-    /// Sends the request to a server of k3s, and returns the volumes that are lost.
-    fn perform_by_server(&self, servers: &Servers<'_>, loses_volumes: bool) -> base::Result<Vec<LocalVolume>> {
-        let ids = &self.ids;
-        let check = || submit(servers, &Request::Check(ids.clone()), ids);
-
-        match self.goal {
-            State::Cancelled => submit(servers, &Request::Cancel(ids.clone()), &[]),
-            State::Removable => check(),
-            State::Removed => {
-                if loses_volumes {
-                    confirm_loss(&check()?, &self.name, self.args)?;
-                }
-                let lost_volumes = submit(servers, &Request::Remove(ids.clone()), ids)?;
-
-                let name = printable(&self.name);
-                if self.is_expelled {
-                    info!("{name} is expelled already; checking that Kubernetes has deleted it");
-                } else {
-                    info!("the removal of {name} is recorded, and goes on if this command ends");
-                }
-                await_departure(self.paths, ids, self.is_own)?;
-                Ok(lost_volumes)
-            }
-        }
+    fn leaver(&self, servers: Option<&Servers>) -> Leaver<'_> {
+        Leaver { ids: &self.ids, name: &self.name, has_kubernetes: servers.is_some() }
     }
 
-    /// Removes the node from a cluster without k3s. Only the membership changes. No server records the removal, so it
-    /// cannot be cancelled.
-    fn perform_without_kubernetes(&self) -> base::Result<()> {
-        match self.goal {
-            State::Cancelled => Err(unchanged(Refusal::NotRecorded)),
-            _ if self.is_own => Err(unchanged(Refused::Own)),
-            State::Removable => Ok(()),
-            State::Removed => {
-                for id in &self.ids {
-                    let (_, progress) = key_change::record(self.paths, &self.command(id, false))?;
-                    key_change::await_completion(self.paths, progress)?;
-                }
-                Ok(())
-            }
+    /// Without `servers` no removal is recorded, so only a move can be cancelled.
+    fn cancel(&self, servers: Option<&Servers>) -> base::Result<()> {
+        let cancelled = match servers {
+            Some(servers) => submit(servers, &Request::Cancel(self.ids.clone()), &[]).map(drop),
+            None => Err(unchanged(Refusal::NotRecorded)),
+        };
+        if cancelled.is_err() && !self.is_expelled {
+            return cancelled;
         }
+
+        let had_move = Survey::take(&Peers::read(self.paths)?, &self.leaver(servers)).abandon()?;
+        if had_move { Ok(()) } else { cancelled }
+    }
+
+    /// Plans the move of the node's data, asks, and removes the node. Returns the volumes that are lost, and the move.
+    fn perform_with_data(&self, servers: Option<&Servers>) -> base::Result<(Vec<LocalVolume>, Option<Move>)> {
+        let mut volumes = match servers {
+            Some(servers) => submit(servers, &Request::Check(self.ids.clone()), &self.ids)?,
+            None if self.is_own => return Err(unchanged(Refused::Own)),
+            None => Vec::new(),
+        };
+
+        let peers = Peers::read(self.paths)?;
+        let leaver = self.leaver(servers);
+        let stale = if self.goal == State::Removed { leaver.refresh_copy(&peers).err() } else { None };
+        let survey = Survey::take(&peers, &leaver);
+        let moved = survey.plan(self.args.move_to.as_deref(), &volumes).map_err(unchanged)?;
+        if let Some(cause) = stale.filter(|_| moved.is_some()) {
+            return Err(unchanged(format!("its data cannot be copied ({cause}); correct that, or switch it off")));
+        }
+
+        let has_volumes = !volumes.is_empty();
+        volumes.retain(|volume| !moved.as_ref().is_some_and(|moved| moved.covers(volume)));
+        let last_copies = survey.last_copies();
+        for name in &last_copies {
+            warn!("it holds the last copy of {name}, which will be lost; 'node-agent remove {name}' moves that first");
+        }
+        if self.goal == State::Removable {
+            return Ok((volumes, moved));
+        }
+
+        moved.iter().flat_map(|moved| moved.lines("will move")).for_each(|line| info!("{line}"));
+        volumes.iter().for_each(|volume| warn!("this local volume will be lost: {}", describe(volume)));
+        if (has_volumes || !last_copies.is_empty()) && !self.args.yes {
+            confirm(&self.question(!volumes.is_empty() || !last_copies.is_empty(), moved.as_ref()))?;
+        }
+
+        let Some(moved) = moved else { return self.perform(servers, false).map(|()| (volumes, None)) };
+        moved.order(self.paths, &peers).map_err(unchanged)?;
+        self.perform(servers, moved.has_last_copy())?;
+        // No node answers one that is expelled.
+        if !self.is_own {
+            moved.await_end(self.paths)?;
+        }
+        Ok((volumes, Some(moved)))
+    }
+
+    fn question(&self, loses_data: bool, moved: Option<&Move>) -> String {
+        let name = printable(&self.name);
+        let reminder = match moved {
+            Some(moved) if !moved.has_last_copy() => format!("Make sure that {name} is off. "),
+            _ => String::new(),
+        };
+        format!("{reminder}Remove {name}, and {} that data?", if loses_data { "lose" } else { "move" })
+    }
+
+    /// Removes the node. Without `servers`, only the membership changes.
+    fn perform(&self, servers: Option<&Servers>, needs_last_copy: bool) -> base::Result<()> {
+        let ids = &self.ids;
+        let Some(servers) = servers else {
+            for id in ids {
+                let (_, progress) = key_change::record(self.paths, &self.command(id, false))?;
+                key_change::await_completion(self.paths, progress)?;
+            }
+            return Ok(());
+        };
+
+        if needs_last_copy {
+            let hint = |cause| format!("{cause}; the move of a running node's data needs a server of 0.5.0 or later");
+            submit(servers, &Request::Move(ids.clone()), ids).map_err(hint)?;
+        } else {
+            submit(servers, &Request::Remove(ids.clone()), ids)?;
+        }
+
+        let name = printable(&self.name);
+        if self.is_expelled {
+            info!("{name} is expelled already; checking that Kubernetes has deleted it");
+        } else {
+            info!("the removal of {name} is recorded, and goes on if this command ends");
+        }
+        await_departure(self.paths, ids, self.is_own)
     }
 
     /// Builds the result, for which it asks the agent what has changed since `before`.
-    fn result(self, before: &Progress, lost_volumes: Vec<LocalVolume>) -> RemoveResult {
+    fn result(self, before: &Progress, lost_volumes: Vec<LocalVolume>, moved: Option<Move>) -> RemoveResult {
         let reply = match control::ask(self.paths, &Command::Progress) {
             Ok(reply) if self.goal == State::Removed => Some(reply),
             _ => None,
@@ -213,6 +279,7 @@ impl<'a> Job<'a> {
             node_ids: self.ids,
             state: self.goal,
             lost_volumes,
+            moved,
             guests_to_review: reply.map(|reply| reply.progress.status.guests_to_review).unwrap_or_default(),
             away,
             is_forgotten,
@@ -227,15 +294,6 @@ fn away_members(progress: &Progress, leaving: &[NodeId]) -> Vec<String> {
     let (away, up): (Vec<_>, Vec<_>) = progress.nodes.iter().partition(|node| node.reach == Reach::Away);
     let away = away.iter().filter(|node| !leaving.contains(&node.node_id) && up.iter().all(|it| it.name != node.name));
     away.map(|node| printable(&node.name)).collect()
-}
-
-/// Names the volumes before the removal is recorded. Fails unless the owner agrees to lose them.
-fn confirm_loss(volumes: &[LocalVolume], name: &str, args: &RemoveArgs) -> base::Result<()> {
-    volumes.iter().for_each(|volume| warn!("this local volume will be lost: {}", describe(volume)));
-    if volumes.is_empty() || args.yes {
-        return Ok(());
-    }
-    confirm(&format!("Remove {}, and lose that data?", printable(name)))
 }
 
 fn unchanged(cause: impl std::fmt::Display) -> base::Error {
@@ -344,6 +402,8 @@ impl RemoveResult {
         if !self.away.is_empty() {
             text += &format!("away: {}; each learns of it when it is back\n", self.away.join(", "));
         }
+        let verb = if self.state == State::Removed { "moved" } else { "would move" };
+        text.extend(self.moved.iter().flat_map(|moved| moved.lines(verb)).map(|line| line + "\n"));
         text.extend(self.lost_volumes.iter().map(|volume| format!("{label} the local volume {}\n", describe(volume))));
         text.extend(self.guests_to_review.iter().map(|review| format!("{review}\n")));
         text + hint

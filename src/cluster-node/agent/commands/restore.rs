@@ -1,9 +1,13 @@
 //! `node-agent restore`.
 
+use log::info;
+
 use super::arguments::RestoreArgs;
 use super::backup::{at, failure, required};
 use crate::backup::restore_request::{self, RestoreRequest};
 use crate::backup::{cancel, volume_restore};
+use crate::copies::locate;
+use base::text::printable;
 use node::state::backup::Settings;
 use node::{Failure, Host, print_text};
 
@@ -16,14 +20,21 @@ pub(super) fn command(host: &Host, args: &RestoreArgs) -> Result<(), Failure> {
     };
     let failed = |cause: base::Error| failure(&format!("restore {name}"), &cause);
     let config = host.config()?;
-    let settings = required(Settings::of(paths, config)).map_err(failed)?;
     let from = args.from.as_deref();
     let at = &at(paths, args.at.as_ref());
 
     if args.volume.is_some() {
         let request = volume_restore::Request { name, from, at, to: args.to.as_deref(), is_confirmed: args.yes };
-        return print_text(&volume_restore::volume(paths, config, settings, &request).map_err(failed)?);
+        return print_text(&volume_restore::volume(paths, config, &request).map_err(failed)?);
     }
+
+    let backups = Settings::of(paths, config).map_err(failed)?;
+    let copy = locate::predecessor(paths, config, from.unwrap_or(name)).into_iter().next();
+    if let (Some(_), Some(holder)) = (&backups, copy.as_ref().and_then(Settings::holder)) {
+        let remedy = format!("afterwards, 'node-agent restore --volume VOLUME --from {name}' takes the newest state");
+        info!("{} has a copy that may be newer than the backup; {remedy}", printable(holder));
+    }
+    let settings = required(Ok(backups.or(copy))).map_err(failed)?;
     let request = RestoreRequest { name, from, is_new_cluster: args.new_cluster, at, is_confirmed: args.yes };
     restore_request::submit(paths, config, settings, &request).map_err(failed)
 }

@@ -92,6 +92,7 @@ fn serve(paths: &Paths, mut node: Node) -> Result<(), Failure> {
     runtime.spawn(k3s::unblock_ports(paths.clone(), network::firewall::host(paths, &node)));
     runtime.spawn(upgrade::task::run(paths.clone()));
     runtime.spawn(crate::backup::task::run(paths.clone()));
+    crate::copies::task::spawn(&runtime, paths, &node);
     runtime.spawn(node::state::config_store::keep_each_change(paths.clone()));
     if node.config.is_k3s_enabled() {
         runtime.spawn(crate::backup::host_paths::watch(paths.clone()));

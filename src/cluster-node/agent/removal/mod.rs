@@ -3,6 +3,7 @@
 
 pub(crate) mod census;
 pub(crate) mod client;
+pub(crate) mod last_copy;
 pub(crate) mod remover;
 pub(crate) mod responder;
 

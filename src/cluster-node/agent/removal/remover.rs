@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 use log::{debug, warn};
 use tokio::time::timeout;
 
-use super::{census, client};
+use super::{census, client, last_copy};
+use crate::copies::peers::Peers;
 use crate::membership::control;
 use base::text::printable;
 use cluster::membership::Command;
@@ -32,7 +33,14 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(180);
 /// Runs for ever.
 pub(crate) async fn run(paths: Paths) {
     let triggers = FileWatch::new(&[paths.expelled(), paths.k3s_removal_trigger()]);
-    let remover = Remover { triggers, interval: MAX_INTERVAL, activity: None, changed: Instant::now(), logged: None };
+    let remover = Remover {
+        triggers,
+        interval: MAX_INTERVAL,
+        activity: None,
+        changed: Instant::now(),
+        logged: None,
+        last_copy: None,
+    };
     task::repeat(paths, remover).await;
 }
 
@@ -53,6 +61,8 @@ struct Remover {
     changed: Instant,
     /// The last error, so that it is logged once.
     logged: Option<String>,
+    /// The request for a last copy for which the previous step has waited. After any other step pods may have run.
+    last_copy: Option<(NodeId, u64)>,
 }
 
 impl Task for Remover {
@@ -100,6 +110,7 @@ impl Remover {
 
     /// Observes the cluster, publishes the warnings, and performs the next step if one is due.
     fn advance(&mut self, paths: &Paths, server: &Server<'_>, record: Record) -> base::Result<Pace> {
+        let awaited = self.last_copy.take();
         let has_open_removal = record.open().next().is_some();
         let seen = server.observe(record, || census::read(paths))?;
         let activity = Some(seen.view.activity());
@@ -118,8 +129,24 @@ impl Remover {
         let Some(step) = seen.view.next(is_stalled) else {
             return Ok(if has_work { Pace::Waiting } else { Pace::Idle });
         };
-        server.perform(&seen, step, |id| hand_over(paths, id), |id| expel(paths, id))?;
+        let last_copy = |id: &NodeId| self.await_last_copy(paths, id, awaited);
+        server.perform(&seen, step, |id| hand_over(paths, id), last_copy, |id| expel(paths, id))?;
         Ok(Pace::Working)
+    }
+
+    fn await_last_copy(&mut self, paths: &Paths, id: &NodeId, awaited: Option<(NodeId, u64)>) -> base::Result<()> {
+        let number = match awaited {
+            Some((node, number)) if node == *id => number,
+            _ => last_copy::number()?,
+        };
+        match last_copy::is_made(&Peers::read(paths)?, id, number) {
+            Ok(true) => Ok(()),
+            Ok(false) => {
+                self.last_copy = Some((id.clone(), number));
+                Err("its pods have stopped, and it makes a last copy of its data".into())
+            }
+            Err(cause) => Err(format!("its last copy fails ({cause}); to do without it, switch that node off").into()),
+        }
     }
 }
 

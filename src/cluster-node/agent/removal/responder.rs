@@ -55,7 +55,8 @@ impl Responder {
     pub(crate) fn respond(&mut self, bytes: &[u8]) -> Option<Vec<u8>> {
         let (from, request) = envelope::open::<Request>(REQUEST, &self.identity, bytes)?;
         let peers = Document::read(&self.paths).ok()??.peers;
-        if !peers.iter().any(|peer| peer.verified && peer.key == Some(from.to_string())) {
+        let sender = peers.iter().find(|peer| peer.verified && peer.key == Some(from.to_string()))?;
+        if matches!(&request.body, Request::Rebind(_, heir) if sender.node_id.as_deref() != Some(heir.as_str())) {
             return None;
         }
 

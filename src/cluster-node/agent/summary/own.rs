@@ -9,6 +9,7 @@ use cluster::summary::{Kubernetes, Summary, Usage};
 use findings::file_system::STATE_DIRECTORY;
 use health::{Depth, Survey, disks};
 use node::machine::image;
+use node::state::copies;
 use node::{Host, Paths, clock};
 
 /// The index of the start time among the fields of `/proc/PID/stat` that follow the name.
@@ -51,6 +52,8 @@ fn run(paths: &Paths, send: impl Fn(Stage)) {
     summary.config = Some(crate::shared_config::summary::own(host));
     // An error is ignored here, because the survey below reports it as a finding.
     if let Ok(config) = host.config() {
+        summary.copy = copies::own(paths, config).and_then(|state| state.summary(clock::unix_time()));
+        summary.holds = copies::held_ages(paths);
         summary.k3s = k3s::k3s_binary::version_report(paths, config);
         if k3s::kubernetes_node(paths, config).is_some() {
             summary.kubernetes = Some(Kubernetes::Unknown);

@@ -65,7 +65,7 @@ pub fn lost_volumes(volumes: &[Volume], leaving: &[&Node], staying: &[&Node], po
     for pod in pods.iter().filter(|pod| !pod.belongs_to_node() && !pod.is_finished()) {
         if let Some(path) = pod.writable_host_path() {
             let name = format!("hostPath of {}", pod.name());
-            lost.push(LocalVolume { name, claim: None, path: Some(path.to_owned()) });
+            lost.push(LocalVolume { name, claim: None, path: Some(path.to_owned()), is_unpinned: true });
         }
     }
     lost
@@ -83,7 +83,7 @@ fn lost_volume(volume: &Volume, leaving: &[&Node], staying: &[&Node], pods: &[Po
         pods.iter().flat_map(Pod::claims).map(|claim| format!("{}/{}", claim.namespace, claim.name));
     let is_used_by_leaving_pod = path.is_some() && claims_of_pods.any(|used| Some(used) == claim);
     let is_lost = is_used_by_leaving_pod || (fits(leaving) && !fits(staying));
-    is_lost.then(|| LocalVolume { name: metadata.name.clone(), claim, path })
+    is_lost.then(|| LocalVolume { name: metadata.name.clone(), claim, path, is_unpinned: fits(staying) })
 }
 
 #[cfg(test)]

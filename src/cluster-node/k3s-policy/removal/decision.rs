@@ -205,7 +205,8 @@ impl View {
             let name = self.census.host(id).ok_or(Refusal::Unknown)?.name.clone();
             if !record.removes(id) {
                 let stage = Stage::Draining;
-                record = record.with(&Removal { id: id.clone(), name, stage, drain: None }, stage);
+                record =
+                    record.with(&Removal { id: id.clone(), name, stage, drain: None, needs_last_copy: false }, stage);
             }
         }
 

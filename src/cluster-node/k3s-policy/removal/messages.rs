@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::decision::{Refusal, Wait};
 use super::quorum::EtcdMember;
+use super::rebinding::StrandedVolume;
 use super::record::Removal;
 use base::text::printable;
 use mesh::NodeId;
@@ -14,6 +15,13 @@ use mesh::NodeId;
 pub enum Request {
     /// Record the removal of these identities.
     Remove(Vec<NodeId>),
+    /// The same as `Remove`, for a living node whose volumes move. A server of 0.4.1, which would not wait for a last
+    /// copy, does not understand it.
+    Move(Vec<NodeId>),
+    /// List the local volumes of the removed node with this name.
+    Stranded(String),
+    /// Point this volume at this node, which is the sender.
+    Rebind(StrandedVolume, NodeId),
     /// Answer as for `Remove`, and record nothing.
     Check(Vec<NodeId>),
     /// Cancel their removal.
@@ -37,6 +45,7 @@ pub enum Answer {
     Progress(Vec<Departure>),
     /// The members of etcd; none with another datastore.
     Etcd(Vec<EtcdMember>),
+    Stranded(Vec<StrandedVolume>),
 }
 
 /// A PersistentVolume or a host path that no remaining node can use.
@@ -48,6 +57,9 @@ pub struct LocalVolume {
     pub claim: Option<String>,
     /// Its directory on the node.
     pub path: Option<String>,
+    /// Whether its pod may also start on a node that lacks the data.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_unpinned: bool,
 }
 
 /// The progress of the removal of one identity.

@@ -11,6 +11,7 @@ pub mod census;
 mod decision;
 pub mod messages;
 pub mod quorum;
+pub mod rebinding;
 pub mod record;
 #[cfg(test)]
 mod tests;

@@ -45,6 +45,9 @@ pub struct Removal {
     pub stage: Stage,
     /// The outcome of the last drain, for people.
     pub drain: Option<String>,
+    /// Whether its data moves, so that the drain ends with a last copy.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub needs_last_copy: bool,
 }
 
 /// The content of the ConfigMap.
@@ -153,6 +156,13 @@ impl Record {
     pub fn after_drain(&self, removal: &Removal, has_succeeded: bool, outcome: String) -> Record {
         let stage = if has_succeeded { Stage::Drained } else { Stage::Draining };
         self.with(&Removal { drain: Some(outcome), ..removal.clone() }, stage)
+    }
+
+    /// This record, in which the drains of `ids` end with a last copy.
+    #[must_use]
+    pub fn with_last_copy(mut self, ids: &[NodeId]) -> Record {
+        self.removals.iter_mut().filter(|it| ids.contains(&it.id)).for_each(|it| it.needs_last_copy = true);
+        self
     }
 
     /// This record with `removal` at `stage`, as its last entry.

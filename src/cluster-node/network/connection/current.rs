@@ -132,6 +132,13 @@ async fn ask_gossip(paths: &Paths, document: &mut Document) {
     }
 }
 
+/// Adds only the round-trip times, as far as gossip answers.
+pub fn add_round_trips(paths: &Paths, document: &mut Document) {
+    if let Ok(runtime) = runtime() {
+        runtime.block_on(ask_gossip(paths, document));
+    }
+}
+
 /// Requests the network coordinates of this node and of each live peer, and computes the round-trip times.
 async fn round_trips(mut client: Client, document: &mut Document) -> Result<(), rpc::Error> {
     let Some(own) = client.coordinate(&document.own.name).await? else { return Ok(()) };

@@ -15,6 +15,8 @@ use config::url::Url;
 
 /// Timeout for a whole request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
+/// Timeout for a connection to a peer. TCP retransmits the SYN after one and after three seconds.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(3_500);
 /// The pause after HTTP 429, if the service names none in seconds.
 const DEFAULT_PAUSE_SECS: u64 = 60;
 /// Size limit for the body of an answer. A refusal is short, so a longer body counts as success.
@@ -85,4 +87,11 @@ fn judge_answer(answer: &[u8]) -> base::Result<Outcome> {
         }
         _ => Ok(Outcome::Delivered),
     }
+}
+
+/// Posts `body` to a peer of the mesh, and returns the body of its answer.
+pub fn exchange(paths: &Paths, url: &str, body: &[u8], timeout: Duration) -> base::Result<Vec<u8>> {
+    let request = agent(paths, false, Route::Peer)?.post(url).config();
+    let request = request.timeout_connect(Some(CONNECT_TIMEOUT)).timeout_global(Some(timeout)).build();
+    Ok(request.send(body).and_then(|mut response| response.body_mut().read_to_vec()).map_err(explain)?)
 }

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use super::{config_file, expelled, local_node, node_restore, thefts, time_zone};
+use super::{config_file, copies, expelled, local_node, node_restore, thefts, time_zone};
 use crate::files::{self, json::JsonFile};
 use crate::machine::shared_config;
 use crate::{Paths, clock, lock};
@@ -55,6 +55,16 @@ pub struct Settings {
     pub backup: Backup,
     /// The name of this node.
     pub node: String,
+    pub place: Place,
+}
+
+/// Which of a node's two destinations a repository is.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Place {
+    /// `backup.to`
+    Backups,
+    /// The store of the node with this name.
+    Holder(String),
 }
 
 impl Settings {
@@ -65,7 +75,7 @@ impl Settings {
             let remedy = "set this cluster's with 'node-agent config edit --all'";
             bail!("backup.to is that of this machine's former cluster; {remedy}");
         }
-        Ok(Some(Settings { backup, node: local_node::name(config)? }))
+        Ok(Some(Settings { backup, node: local_node::name(config)?, place: Place::Backups }))
     }
 
     /// Like [`Settings::of`], with the further conditions for making a backup.
@@ -83,6 +93,9 @@ impl Settings {
 
     /// The repository as it may be shown.
     pub fn shown_repository(&self) -> String {
+        if let Place::Holder(holder) = &self.place {
+            return format!("{holder}:{}/{}", copies::STORE, self.node);
+        }
         let repository = self.backup.to.repository(&self.node);
         if repository.contains("://") && !repository.starts_with("sftp:") { redacted(&repository) } else { repository }
     }
@@ -94,7 +107,24 @@ impl Settings {
 
     /// The stored state of this repository.
     pub fn state(&self, paths: &Paths) -> State {
-        FILE.intact(paths).unwrap_or_default().of(&self.shown_repository())
+        self.file().intact(paths).unwrap_or_default().of(&self.shown_repository())
+    }
+
+    /// The file with the state of this destination.
+    pub fn file(&self) -> JsonFile<State> {
+        if self.is_copy() { copies::RUNS } else { FILE }
+    }
+
+    /// The name of the node that holds this repository, if it is a copy.
+    pub fn holder(&self) -> Option<&str> {
+        match &self.place {
+            Place::Backups => None,
+            Place::Holder(name) => Some(name),
+        }
+    }
+
+    pub fn is_copy(&self) -> bool {
+        self.place != Place::Backups
     }
 }
 
@@ -171,6 +201,12 @@ pub fn host_paths(paths: &Paths) -> Vec<PathBuf> {
 /// `path` without the prefix of `--root`.
 pub fn unrooted(paths: &Paths, path: &Path) -> PathBuf {
     Path::new("/").join(path.strip_prefix(paths.resolve(Path::new("/"))).unwrap_or(path))
+}
+
+/// Whether [`KEPT`] has files of the owner, and not only those that each machine has.
+pub fn has_kept_data(paths: &Paths, config: &Config) -> bool {
+    let is_kept = |name: &String| KEPT_DIRECTORIES.iter().chain(&KEPT_HOMES).any(|it| Path::new(name).starts_with(it));
+    places_with_data(paths, config).iter().any(is_kept)
 }
 
 /// The names of the volumes, and of the other places that have files of the owner.

@@ -7,6 +7,7 @@ pub mod boots;
 pub mod config_file;
 pub mod config_store;
 pub mod config_summary;
+pub mod copies;
 pub mod expelled;
 pub mod host_address;
 pub mod hosts;

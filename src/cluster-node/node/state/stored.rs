@@ -1,6 +1,6 @@
 //! The JSON files that a node can run without. The identity, the keyring and the membership have their own rules.
 
-use super::{advertised_name, alert_urls, backup, boots, config_store, local_node, node_restore, thefts};
+use super::{advertised_name, alert_urls, backup, boots, config_store, copies, local_node, node_restore, thefts};
 use crate::Paths;
 use crate::files::json::{JsonFile, damaged_copy_finding};
 use crate::machine::{shared_config, soak_state, upgrade_state};
@@ -84,6 +84,9 @@ pub fn findings(paths: &Paths) -> Vec<Finding> {
         backup::HOST_PATHS.finding(paths),
         boots::FILE.finding(paths),
         config_store::RESTORED.finding(paths),
+        copies::SCHEDULE.finding(paths),
+        copies::RUNS.finding(paths),
+        copies::ADOPTIONS.finding(paths),
         node_restore::FILE.finding(paths),
         thefts::FILE.finding(paths),
         local_node::ADDRESS_FILE.finding(paths),

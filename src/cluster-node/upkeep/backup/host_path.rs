@@ -45,6 +45,7 @@ const OF_THE_SYSTEM: &[&str] = &[
     "/var/lib/containerd",
     "/var/lib/docker",
     "/var/lib/kubelet",
+    "/var/lib/rancher/copies",
     "/var/lib/rancher/k3s",
     "/var/lock",
     "/var/log",

@@ -326,6 +326,9 @@ pub struct Intent {
     /// The last snapshot that the restore has taken; `None` if 0.3.0 has made the restore.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub position: Option<Position>,
+    /// The name of the node that holds the predecessor's copy; `None` for a restore from `backup.to`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub holder: Option<String>,
     /// Whether the owner has said that no server is left.
     pub is_new_cluster: bool,
     /// Whether the predecessor was the only member.
@@ -547,6 +550,7 @@ mod tests {
             name: "n1".to_owned(),
             series: String::new(),
             position: None,
+            holder: None,
             is_new_cluster: false,
             was_alone: false,
             addresses: Vec::new(),

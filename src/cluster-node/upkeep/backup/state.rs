@@ -244,7 +244,7 @@ pub enum LiveCause {
 }
 
 impl LiveCause {
-    fn finding(&self, names: &[String]) -> Finding {
+    fn finding(&self, names: &[String], run: &str) -> Finding {
         let (key, cause, remedy) = match self {
             LiveCause::Failed(cause) => (
                 "live-failed",
@@ -254,7 +254,7 @@ impl LiveCause {
             LiveCause::Unsupported => ("live", String::new(), "run 'node-agent backup now'"),
         };
         let text =
-            format!("files in {} changed during the backup{cause}, so a database may be saved corrupt", listed(names));
+            format!("files in {} changed during the {run}{cause}, so a database may be saved corrupt", listed(names));
         Finding::event(Kind::Backup, key, text, remedy)
     }
 }
@@ -437,13 +437,30 @@ impl State {
             all.push(warning("rival", text, remedy));
         }
         all.extend(self.omissions.findings());
+        all.extend(self.live_findings("backup"));
+        all
+    }
 
+    /// The findings about the repository on a node's holder. [`crate::copies::source`] has those about its runs.
+    pub fn findings_of_copy(&self) -> Vec<Finding> {
+        let mut all = self.live_findings("copy");
+        all.iter_mut().for_each(|finding| finding.key.insert_str(0, "copy-"));
+
+        if let Some(cause) = self.check_failure.as_ref().or(self.proof_failure.as_ref()) {
+            let text = format!("the check of the copy {} has failed: {cause}", self.repository);
+            let remedy =
+                "check that node's disk, and delete this node's directory there; the next run makes a new copy";
+            all.push(Finding::warning(Kind::Backup, "copy-check", text, remedy));
+        }
+        all
+    }
+
+    fn live_findings(&self, run: &str) -> Vec<Finding> {
         let mut live = BTreeMap::<&LiveCause, Vec<String>>::new();
         for source in &self.live {
             live.entry(&source.cause).or_default().push(source.name.clone());
         }
-        all.extend(live.into_iter().map(|(cause, names)| cause.finding(&names)));
-        all
+        live.into_iter().map(|(cause, names)| cause.finding(&names, run)).collect()
     }
 }
 

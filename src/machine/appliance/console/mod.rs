@@ -43,6 +43,8 @@ pub struct Facts {
     pub install: Option<InstallProgress>,
     /// Further lines of `node-agent status`, by their label.
     pub details: Vec<(&'static str, String)>,
+    /// The lines about this machine's copy and those that it holds. They have ages, so they are no news.
+    pub copies: Vec<(&'static str, String)>,
     /// The other members; `None` until the agent has written a report.
     pub peers: Option<Vec<Peer>>,
     /// All units of PID 1.
@@ -163,6 +165,7 @@ impl Facts {
             waits_for: self.waits_for.as_ref().map(without_digits),
             warnings: self.warnings.iter().map(without_digits).collect(),
             notes: Vec::new(),
+            copies: Vec::new(),
             install: self.install.clone().map(install::without_percent),
             ..self.clone()
         }
@@ -221,7 +224,7 @@ impl Facts {
             section.add("login", Colour::Yellow, text);
         }
 
-        for (label, text) in &self.details {
+        for (label, text) in self.details.iter().chain(&self.copies) {
             section.add(label, Colour::Plain, text);
         }
         if self.lacks_first_server {

@@ -17,7 +17,7 @@ use network::report::tunnel_state::State;
 use network::report::{self, Document};
 use node::files::{FileStamp, stamp};
 use node::machine::{appliance_status, image};
-use node::state::config_file;
+use node::state::{config_file, copies};
 use node::{Host, Paths, clock, supervisor};
 use units::control::UnitStatus;
 use units::unit::UnitState;
@@ -87,6 +87,12 @@ impl Inputs {
         if facts.install.is_some() {
             return facts;
         }
+
+        let now = clock::unix_time();
+        facts.copies.extend(
+            copies::own(paths, &file.config).filter(|it| it.holder.is_some()).map(|it| ("copy", it.described(now))),
+        );
+        facts.copies.extend(copies::held(paths).iter().map(|held| ("holds", held.described(now))));
 
         let survey = Survey::take(&Host::new(paths), Depth::Check);
         add_findings(&mut facts, &survey);

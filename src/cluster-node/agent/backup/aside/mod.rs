@@ -30,8 +30,6 @@ const MAX_SPARE_ENTRIES: u64 = 20_000;
 
 /// The limit of the first copy, which reads from the disk what the later ones find in the cache.
 const FIRST_COPY_TIMEOUT: Duration = MAX_PAUSE.saturating_mul(12);
-/// A rehearsal must be this fast, so that the pause itself ends in time.
-const REHEARSAL_TIMEOUT: Duration = Duration::from_secs(MAX_PAUSE.as_secs() * 4 / 5);
 
 /// The copies of one instant. Dropping them removes them from the disk.
 pub(super) struct Aside {
@@ -45,7 +43,15 @@ pub(super) struct Aside {
 impl Aside {
     /// Copies the changing entries of `sources`. `void_since` is when an earlier attempt began, if there was one.
     /// Returns `None` if a process that was not paused has written meanwhile.
-    pub(super) fn take(sources: &[&Source], void_since: Option<UnixTime>) -> io::Result<Option<Aside>> {
+    pub(super) fn take(
+        sources: &[&Source],
+        void_since: Option<UnixTime>,
+        max_pause: Duration,
+    ) -> io::Result<Option<Aside>> {
+        Aside::copy(sources, void_since, max_pause).map_err(|error| pause::explained(error, max_pause))
+    }
+
+    fn copy(sources: &[&Source], void_since: Option<UnixTime>, max_pause: Duration) -> io::Result<Option<Aside>> {
         // No app pauses for copies that cannot be mounted.
         view::private(|| Ok(()))?;
 
@@ -58,13 +64,14 @@ impl Aside {
         let mut aside = Aside { stages, since: threshold(sources, room, void_since).min(began), began };
 
         // A rehearsal does the work of the pause while the app runs. The first also has to catch up with all that has
-        // changed during the first copy, so it gets a second chance.
+        // changed during the first copy, so it gets a second chance. It must be faster than the pause has to be.
+        let timeout = max_pause * 4 / 5;
         aside.rehearse(directories, FIRST_COPY_TIMEOUT)?;
-        if aside.rehearse(directories, REHEARSAL_TIMEOUT).is_err() {
-            aside.rehearse(directories, REHEARSAL_TIMEOUT)?;
+        if aside.rehearse(directories, timeout).is_err() {
+            aside.rehearse(directories, timeout)?;
         }
 
-        let is_of_one_instant = pause::during(directories, |pause| {
+        let is_of_one_instant = pause::during(directories, max_pause, |pause| {
             let mapped = users::mapped_inodes(&pause.processes);
             aside.stages.iter_mut().for_each(|stage| stage.list(aside.since, &mapped));
             if Instant::now() + aside.stages.iter().map(Stage::expected_time).sum::<Duration>() > pause.deadline {

@@ -20,7 +20,7 @@ const DAMAGED_FILE: &str = "invalid data returned";
 
 impl Restic<'_> {
     fn holders(&self) -> PathBuf {
-        self.home().join("lock-holders")
+        self.home().join(if self.settings.is_copy() { "copy-lock-holders" } else { "lock-holders" })
     }
 
     /// Whether a restic of this node may have left a lock.

@@ -13,12 +13,13 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use log::warn;
 use serde::Deserialize;
 
 use super::lock::Lock;
+use super::pause::MAX_PAUSE;
 use super::placement::{COPIES, OF_RESTORES};
 use base::UnixTime;
 use base::logging::reason;
@@ -37,6 +38,7 @@ use upkeep::backup::copy::{Kind, Snapshot};
 use upkeep::backup::record::{FORMAT_TAG, NODE_TAG};
 use upkeep::backup::state::{CHECKED_PARTS, REPAIR};
 use upkeep::backup::{date, listing};
+use upkeep::copies::source::MAX_APP_PAUSE;
 
 /// The maximum number of snapshots that one command names. An append-only server may have any number of expired
 /// snapshots.
@@ -126,6 +128,11 @@ impl<'a> Restic<'a> {
             dropbearkey(&["-t", "ed25519"], &key).ok_or("dropbearkey makes no key for SFTP; install dropbear-bin")?;
         }
         Ok(restic)
+    }
+
+    /// The longest pause of an app for this destination.
+    pub(super) fn max_pause(&self) -> Duration {
+        if self.settings.is_copy() { MAX_APP_PAUSE } else { MAX_PAUSE }
     }
 
     /// The public key with which this node logs in to a server of SFTP.

@@ -19,10 +19,16 @@ pub(super) fn text(nodes: &[Row], width: usize) -> String {
         .filter_map(|node| node.summary.config.as_ref())
         .any(|it| it.version.is_some() || it.pending.is_some());
     let config_heading = if has_config { "CONFIG" } else { "" };
-    let head = ["NAME", "HEALTH", "VERSION", "UPTIME", "LOAD", "MEMORY", "DISK", "KUBERNETES", config_heading]
+    let head = ["NAME", "HEALTH", "VERSION", "UPTIME", "LOAD", "MEMORY", "DISK", "KUBERNETES", config_heading, "COPY"]
         .map(str::to_owned);
     let mut rows = vec![head];
-    rows.extend(nodes.iter().map(|node| row(node, has_config)));
+    rows.extend(nodes.iter().map(|node| row(node, has_config, copy_cell(node, nodes))));
+    if nodes.iter().all(|node| copy_cell(node, nodes).is_none()) {
+        remove_column(&mut rows, "COPY");
+    }
+    if !has_config {
+        remove_column(&mut rows, config_heading);
+    }
 
     for name in DISPENSABLE {
         if table(&rows).lines().any(|line| columns::width(line) > width) {
@@ -75,7 +81,7 @@ fn warning_line(name: &str, finding: &Finding) -> String {
 }
 
 /// Empties the column with this heading, and moves it to the end, where it takes no room.
-fn remove_column(rows: &mut [[String; 9]], name: &str) {
+fn remove_column(rows: &mut [[String; 10]], name: &str) {
     let Some(at) = rows.first().and_then(|head| head.iter().position(|cell| cell == name)) else { return };
     for row in rows {
         row[at].clear();
@@ -83,7 +89,7 @@ fn remove_column(rows: &mut [[String; 9]], name: &str) {
     }
 }
 
-fn row(Row { name, answered, summary, .. }: &Row, has_config: bool) -> [String; 9] {
+fn row(Row { name, answered, summary, .. }: &Row, has_config: bool, copy: Option<String>) -> [String; 10] {
     let health = match (answered, summary.healthy) {
         (false, _) => "no answer",
         (true, _) if summary.starting.is_some() => "starting",
@@ -101,8 +107,18 @@ fn row(Row { name, answered, summary, .. }: &Row, has_config: bool) -> [String; 
         summary.disk.and_then(usage),
         summary.kubernetes.map(|state| state.word().to_owned()),
         if has_config { config_cell(summary.config.as_ref()) } else { Some(String::new()) },
+        copy,
     ]
     .map(|cell| cell.unwrap_or_else(|| "-".to_owned()))
+}
+
+/// The age of a node's copy, and its holder. For a node that does not answer, the holder tells.
+fn copy_cell(node: &Row, all: &[Row]) -> Option<String> {
+    let held = all.iter().flat_map(|holder| holder.summary.holds.iter().map(move |copy| (holder, copy)));
+    let of_holders =
+        held.filter(|(_, copy)| copy.node == node.name).map(|(holder, copy)| (copy.age_seconds, &holder.name));
+    let (age, holder) = node.summary.copy.as_ref().map(|copy| (copy.age_seconds, &copy.node)).or(of_holders.min())?;
+    Some(format!("{} on {holder}", format_secs(age)))
 }
 
 /// The version of cluster.yaml that is applied on a machine, and the serial of the one that waits.

@@ -5,12 +5,14 @@ use log::warn;
 use base::Time;
 use base::text::printable;
 use cluster::Status;
+use cluster::summary::CopyAge;
 use findings::Findings;
 use health::{Depth, Survey};
 use network::firewall;
 use network::report::tunnel_state::State;
 use network::report::{Document, Peer};
 use node::machine::image;
+use node::state::copies;
 use node::{Failure, Host, clock, print_text};
 
 /// The name of a metric after its prefix, its help, and its value for a peer. The name of a counter ends in `_total`.
@@ -32,11 +34,13 @@ const PEER_METRICS: &[PeerMetric] = &[
 /// Prints the metrics. A node that is not up is reported as unhealthy, so that a collector does not keep older values.
 /// A user who cannot read the configuration gets no metrics, because the health is then unknown.
 pub(crate) fn print(host: &Host) -> Result<(), Failure> {
-    host.config()?;
+    let config = host.config()?;
 
     let Survey { findings, report, .. } = Survey::take(host, Depth::Check);
     let document = report.inspect_err(|failure| warn!("{}", failure.text)).ok();
-    let all = families(document.as_ref(), &findings, &image::version(&host.paths), clock::uptime());
+    let mut all = families(document.as_ref(), &findings, &image::version(&host.paths), clock::uptime());
+    let own = copies::own(&host.paths, config).and_then(|state| state.summary(clock::unix_time()));
+    all.extend(copy_families(own.as_ref(), &copies::held_ages(&host.paths)));
     print_text(&all.concat())
 }
 
@@ -105,6 +109,15 @@ fn families(document: Option<&Document>, findings: &Findings, version: &str, upt
     all
 }
 
+fn copy_families(own: Option<&CopyAge>, held: &[CopyAge]) -> [String; 2] {
+    let sample = |label, copy: &CopyAge| (labels(&[(label, copy.node.as_str())]), copy.age_seconds as f64);
+    let held = held.iter().map(|copy| sample("peer", copy));
+    [
+        family("copy_age_seconds", "Age of the copy of this node's data.", own.map(|copy| sample("holder", copy))),
+        family("held_copy_age_seconds", "Age of a peer's copy that this node holds.", held),
+    ]
+}
+
 /// A metric with its help and type; nothing if it has no sample.
 fn family(name: &str, help: &str, samples: impl IntoIterator<Item = (String, f64)>) -> String {
     let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
@@ -128,7 +141,7 @@ mod tests {
     use std::io::Write;
     use std::process::{Command, Stdio};
 
-    use super::{families, firewall};
+    use super::{CopyAge, copy_families, families, firewall};
     use crate::sample_report::document;
     use base::UnixTime;
     use findings::{Finding, Kind};
@@ -170,7 +183,9 @@ mod tests {
         document.virtual_ip = Some(Status { address: [192, 168, 1, 50].into(), state });
 
         let findings = [Finding::event(Kind::Upgrade, "done 2 3 0", "done", "")].into_iter().collect();
-        let all = families(Some(&document), &findings, "0.1.0", base::Time::from_secs(100));
+        let mut all = families(Some(&document), &findings, "0.1.0", base::Time::from_secs(100));
+        let copy = |node: &str| CopyAge { node: node.to_owned(), age_seconds: 300 };
+        all.extend(copy_families(Some(&copy("node2")), &[copy("node3")]));
         // The manual's table is generated from the golden file.
         assert!(!all.contains(&String::new()), "the report of this test needs a value for every metric: {all:#?}");
         let metrics = all.concat();

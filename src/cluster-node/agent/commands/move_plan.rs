@@ -1,0 +1,303 @@
+//! The part of `node-agent remove` that moves the node's data, and that guards the copies which it holds.
+
+use std::collections::BTreeMap;
+use std::thread::sleep;
+use std::time::Duration;
+
+use log::{info, warn};
+use serde::Serialize;
+
+use crate::copies::locate;
+use crate::copies::peers::{Peer, Peers};
+use crate::removal::last_copy;
+use base::duration::format_secs;
+use base::text::printable;
+use base::{UnixTime, bail};
+use config::disks::{KEPT_DIRECTORIES, KEPT_HOMES};
+use k3s_policy::removal::messages::LocalVolume;
+use mesh::NodeId;
+use network::connection::current;
+use node::state::backup::KEPT;
+use node::{Paths, clock};
+use render::size;
+use upkeep::backup::copy::Kind;
+use upkeep::backup::volume;
+use upkeep::copies::adoption::{self, Adoption};
+use upkeep::copies::held::{Fate, Held, Volume};
+use upkeep::copies::messages::{Offer, Request};
+use upkeep::copies::source::Holder;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// What moves, as printed by `--json`.
+#[derive(Serialize)]
+pub(super) struct Move {
+    /// The name of the heir.
+    pub to: String,
+    pub volumes: Vec<Volume>,
+    #[serde(skip)]
+    heir: Peer,
+    #[serde(skip)]
+    adoption: Adoption,
+    /// The nodes that an earlier command has named as the heir.
+    #[serde(skip)]
+    rivals: Vec<Peer>,
+}
+
+/// The node that is removed.
+pub(super) struct Leaver<'a> {
+    pub ids: &'a [NodeId],
+    pub name: &'a str,
+    pub has_kubernetes: bool,
+}
+
+pub(super) struct Survey<'a> {
+    peers: &'a Peers,
+    offers: Vec<(&'a Peer, Offer)>,
+    leaver: &'a Leaver<'a>,
+}
+
+impl Leaver<'_> {
+    /// Has a node that runs make a copy now, so that the list has all its volumes, and its last copy is short.
+    pub(super) fn refresh_copy(&self, peers: &Peers) -> base::Result<()> {
+        let Some(peer) = self.ids.iter().find_map(|id| peers.living(id)).filter(|it| peers.offer(it).is_some()) else {
+            return Ok(());
+        };
+        info!("{} makes a copy of its data", printable(self.name));
+        let number = last_copy::number()?;
+        while !last_copy::is_made(peers, &peer.id, number)? {}
+        Ok(())
+    }
+}
+
+impl<'a> Survey<'a> {
+    pub(super) fn take(peers: &'a Peers, leaver: &'a Leaver) -> Survey<'a> {
+        Survey { peers, offers: peers.offers(), leaver }
+    }
+
+    fn is_leaving(&self, peer: &Peer) -> bool {
+        self.leaver.ids.contains(&peer.id)
+    }
+
+    /// The names of the absent nodes whose last copy is on the node that leaves.
+    pub(super) fn last_copies(&self) -> Vec<String> {
+        let current = Vec::from_iter(locate::among(&self.offers).filter(|(_, held)| held.has_unclaimed_data()));
+        let is_elsewhere = |id: &NodeId| current.iter().any(|(peer, held)| held.id == *id && !self.is_leaving(peer));
+        let last = current.iter().filter(|(_, held)| self.peers.living(&held.id).is_none() && !is_elsewhere(&held.id));
+        last.map(|(_, held)| printable(&held.name)).collect()
+    }
+
+    /// The nodes that adopt the data already.
+    fn heirs(&self) -> impl Iterator<Item = &'a Peer> {
+        let adopts = |offer: &Offer| offer.adoptions.iter().any(|it| self.leaver.ids.contains(&it.id));
+        self.offers.iter().filter(move |(_, offer)| adopts(offer)).map(|(peer, _)| *peer)
+    }
+
+    /// Ends the moves of the node's data, and returns whether there was one.
+    pub(super) fn abandon(&self) -> base::Result<bool> {
+        for heir in self.heirs() {
+            for id in self.leaver.ids {
+                self.peers.ask(heir, &Request::Abandon(id.clone()))?;
+            }
+        }
+        Ok(self.heirs().next().is_some())
+    }
+
+    /// What moves, and where to; `None` if the node has no copy, or no node can take it.
+    pub(super) fn plan(&self, move_to: Option<&str>, claimed: &[LocalVolume]) -> base::Result<Option<Move>> {
+        let mut copies = Vec::from_iter(locate::among(&self.offers).filter(|(_, it)| self.leaver.ids.contains(&it.id)));
+        let adopted = Vec::from_iter(
+            copies.iter().filter(|(_, it)| matches!(it.fate, Fate::Adopted(_))).map(|(_, it)| it.id.clone()),
+        );
+        copies.retain(|(_, held)| !adopted.contains(&held.id));
+        copies.sort_by_key(|(_, held)| std::cmp::Reverse(held.contents.as_ref().map(|contents| contents.time)));
+
+        // Of several identities with this name, the last one has the data.
+        let id = copies.first().map(|(_, held)| held.id.clone());
+        copies.retain(|(_, held)| Some(&held.id) == id.as_ref());
+        let all = Vec::<&Held>::from_iter(copies.iter().map(|(_, held)| *held));
+        let is_claimed = |volume: &Volume| claimed.iter().any(|it| it.path.as_ref() == Some(&volume.path));
+        let newest = adoption::newest(&all).into_iter().map(|(_, volume)| volume.clone());
+        let volumes = Vec::from_iter(newest.filter(|it| it.is_present || is_claimed(it)));
+
+        let Some(id) = id.filter(|_| !volumes.is_empty()) else {
+            if move_to.is_some() {
+                bail!("no node that answers has a copy of its data; start its holder, or leave out --move-to");
+            }
+            return Ok(None);
+        };
+        let holders = Vec::from_iter(copies.iter().map(|(peer, _)| *peer));
+        let Some(heir) = self.heir(move_to, &holders, &volumes)? else { return Ok(None) };
+
+        let current = copies.iter().filter(|(_, held)| held.fate == Fate::Current);
+        let adoption = Adoption {
+            name: self.leaver.name.to_owned(),
+            holders: current.map(|(peer, _)| Holder { id: peer.id.clone(), name: peer.name.clone() }).collect(),
+            has_last_copy: self.offers.iter().any(|(peer, offer)| peer.id == id && offer.is_source),
+            has_kubernetes: self.leaver.has_kubernetes,
+            fetches_first: heir.name == self.leaver.name && self.peers.living(&id).is_none(),
+            id,
+            accepted: UnixTime::EPOCH,
+            volumes: Vec::new(),
+            arrived: BTreeMap::new(),
+            step: "waiting for the removal".to_owned(),
+        };
+        let rivals = self.heirs().filter(|other| other.id != heir.id).cloned().collect();
+        Ok(Some(Move { to: heir.name.clone(), volumes, heir: heir.clone(), adoption, rivals }))
+    }
+
+    /// The node that the owner has named. Otherwise an earlier heir, a new node with the same name, a holder, or any
+    /// other that can take the data.
+    fn heir(&self, named: Option<&str>, holders: &[&'a Peer], volumes: &[Volume]) -> base::Result<Option<&'a Peer>> {
+        if let Some(name) = named {
+            let found = self.offers.iter().find(|(peer, _)| peer.name == name || peer.id.as_str() == name);
+            let Some((peer, _)) = found else {
+                bail!(
+                    "--move-to {name}: no such node answers; it needs version 0.5.0 and restic, see 'node-agent nodes'"
+                );
+            };
+            return match self.obstacle(peer, volumes) {
+                Some(cause) => Err(format!("--move-to {name}: {cause}; name another node").into()),
+                None => Ok(Some(*peer)),
+            };
+        }
+
+        let all = || self.offers.iter().map(|(peer, _)| *peer);
+        let namesakes = all().filter(|peer| peer.name == self.leaver.name);
+        let mut candidates = self.heirs().chain(namesakes).chain(holders.iter().copied()).chain(all());
+        let heir = candidates.find(|peer| self.obstacle(peer, volumes).is_none());
+        if let (None, Some(holder)) = (heir, holders.first()) {
+            let cause = self.obstacle(holder, volumes).unwrap_or_default();
+            let text = format!("no node can take its data ({}: {cause}); the copy stays there", holder.name);
+            warn!("{}, and a later 'node-agent remove' moves it", printable(&text));
+        }
+        Ok(heir)
+    }
+
+    /// Why `peer` cannot take the volumes.
+    fn obstacle(&self, peer: &Peer, volumes: &[Volume]) -> Option<String> {
+        let (_, offer) = self.offers.iter().find(|(other, _)| other.id == peer.id)?;
+        let has_arrived = |volume: &&Volume| offer.adoptions.iter().any(|it| it.arrived.contains_key(&volume.path));
+        let bytes = volumes.iter().filter(|it| !has_arrived(it)).fold(0, |sum: u64, it| sum.saturating_add(it.bytes));
+
+        let has_claims = volumes.iter().any(|it| volume::claim(&it.path).is_some());
+        let is_namesake = |other: &Peer| other.is_alive && other.name == self.leaver.name && !self.is_leaving(other);
+
+        if self.is_leaving(peer) {
+            Some("it is the node that leaves".to_owned())
+        } else if offer.refusal.is_some() {
+            offer.refusal.clone()
+        } else if has_claims && !is_namesake(peer) && self.peers.all.iter().any(is_namesake) {
+            Some(format!("the claims belong to the new {}", printable(self.leaver.name)))
+        } else if has_claims && !offer.runs_k3s {
+            Some("it runs no k3s".to_owned())
+        } else if bytes > offer.room_for_volumes {
+            Some(format!(
+                "it has room for {}, and not for {}",
+                size::format(offer.room_for_volumes),
+                size::format(bytes)
+            ))
+        } else {
+            None
+        }
+    }
+}
+
+impl Move {
+    pub(super) fn has_last_copy(&self) -> bool {
+        self.adoption.has_last_copy
+    }
+
+    /// Whether a volume moves. The files of an unpinned one arrive too, but its pod does not wait for them.
+    pub(super) fn covers(&self, local: &LocalVolume) -> bool {
+        let Some(path) = local.path.as_deref().map(std::path::Path::new).filter(|_| !local.is_unpinned) else {
+            return false;
+        };
+        let is_kept = KEPT_DIRECTORIES.iter().chain(&KEPT_HOMES).any(|directory| path.starts_with(directory));
+        self.volumes.iter().any(|it| path.starts_with(&it.path) || (it.path == KEPT && is_kept))
+    }
+
+    /// A line for each directory, which begins with `verb`.
+    pub(super) fn lines(&self, verb: &str) -> Vec<String> {
+        let line = |it: &Volume| {
+            let age = format_secs(clock::unix_time().since(it.time).as_secs());
+            let state = match it.kind {
+                _ if self.has_last_copy() => "with its last write".to_owned(),
+                Kind::Live => format!("from a copy that is {age} old, and live: check a database in it"),
+                _ => format!("from a copy that is {age} old"),
+            };
+            let name = match volume::claim(&it.path) {
+                Some(claim) => claim,
+                None if it.path == KEPT => "/data and the like".to_owned(),
+                None => format!("{}, into {}", it.path, self.adoption.directory_name()),
+            };
+            printable(&format!("{verb} {name} ({}) to {}, {state}", size::format(it.bytes), self.to))
+        };
+        self.volumes.iter().map(line).collect()
+    }
+
+    /// Gives the heir its intent, and returns when the removal may be recorded.
+    pub(super) fn order(&self, paths: &Paths, peers: &Peers) -> base::Result<()> {
+        peers.ask(&self.heir, &Request::Adopt(self.adoption.clone()))?;
+        for rival in &self.rivals {
+            peers.ask(rival, &Request::Abandon(self.adoption.id.clone()))?;
+        }
+        if self.adoption.fetches_first { self.follow(paths, |adoption| adoption.fetches_first) } else { Ok(()) }
+    }
+
+    /// Logs the steps of the heir, while it has the adoption and that `goes_on`.
+    fn follow(&self, paths: &Paths, goes_on: impl Fn(&Adoption) -> bool) -> base::Result<()> {
+        let mut logged = String::new();
+        loop {
+            let offer = Peers::read(paths)?.offer(&self.heir);
+            let step = match offer.as_ref().map(|it| it.adoptions.iter().find(|it| it.id == self.adoption.id)) {
+                Some(Some(adoption)) if goes_on(adoption) => adoption.step.as_str(),
+                Some(_) => return Ok(()),
+                None => "it does not answer; the move goes on when it is back",
+            };
+            if step != logged {
+                info!("{}", printable(&format!("{}: {step}", self.to)));
+                step.clone_into(&mut logged);
+            }
+            sleep(POLL_INTERVAL);
+        }
+    }
+
+    /// Waits until the heir has ended.
+    pub(super) fn await_end(&self, paths: &Paths) -> base::Result<()> {
+        self.follow(paths, |_| true)?;
+
+        let peers = Peers::read(paths)?;
+        let offers = peers.offers();
+        let mut copies = locate::among(&offers).filter(|(_, held)| held.id == self.adoption.id).peekable();
+        if copies.peek().is_some() && !copies.any(|(_, held)| matches!(held.fate, Fate::Adopted(_))) {
+            bail!("it is removed, but the move of its data was given up; repeat the command");
+        }
+        Ok(())
+    }
+}
+
+/// Fails if the node with this name or id is up, and holds the last copy of another.
+pub(super) fn require_no_last_copy(paths: &Paths, wanted: &str) -> base::Result<()> {
+    let Ok(peers) = Peers::read(paths) else { return Ok(()) };
+    let Some(holder) = peers.all.iter().find(|it| it.is_alive && (it.name == wanted || it.id.as_str() == wanted))
+    else {
+        return Ok(());
+    };
+    // The expulsion of a stolen node is urgent, so no node is asked without a cause.
+    let is_any_absent = paths.expelled().exists() || !current::read(paths)?.missing.is_empty();
+    if !is_any_absent
+        || peers.offer(holder).is_none_or(|offer| offer.held.iter().all(|held| peers.living(&held.id).is_some()))
+    {
+        return Ok(());
+    }
+
+    let leaver = Leaver { ids: std::slice::from_ref(&holder.id), name: wanted, has_kubernetes: false };
+    match Survey::take(&peers, &leaver).last_copies().first() {
+        Some(name) => bail!(
+            "it holds the last copy of {name}; start {name}, or move that data by 'node-agent remove {name} --move-to \
+             NODE'; to lose it, add --force"
+        ),
+        None => Ok(()),
+    }
+}

@@ -1,0 +1,197 @@
+//! One attempt of a source: finds its holder, backs up to that, and releases the copies on former holders.
+
+use log::{info, warn};
+
+use super::peers::{Peer, Peers};
+use crate::backup::{Lock, run, sources};
+use base::logging::reason;
+use base::text::printable;
+use base::{Error, bail};
+use config::Config;
+use network::connection::current;
+use node::state::backup::{self, KEPT};
+use node::state::copies::{LAST_COPY, SCHEDULE};
+use node::state::{expelled, node_restore};
+use node::{Node, Paths, clock};
+use upkeep::backup::node_restore::ItemState;
+use upkeep::copies::held::{Contents, Fate, Held};
+use upkeep::copies::holder::{self, Candidate};
+use upkeep::copies::messages::{Access, Offer, Request};
+use upkeep::copies::source::{Holder, State};
+
+/// Whether an attempt waits for a holder that may only be rebooting.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Urgency {
+    Scheduled,
+    Now,
+}
+
+/// Whether the schedule, the removal of the holder or a request for a last copy calls for a run.
+pub(crate) fn is_due(paths: &Paths, state: &State) -> bool {
+    let now = clock::unix_time();
+    state.due(now) <= now || is_last_copy_wanted(paths, state) || (state.attempts == 0 && has_lost_holder(paths, state))
+}
+
+pub(super) fn is_last_copy_wanted(paths: &Paths, state: &State) -> bool {
+    LAST_COPY.intact(paths).is_some_and(|number| state.last_copy.as_ref().is_none_or(|(served, _)| *served != number))
+}
+
+fn has_lost_holder(paths: &Paths, state: &State) -> bool {
+    let Some(holder) = &state.holder else { return false };
+    expelled::Reader::new(paths).read().is_some_and(|all| all.of(&holder.id).is_some())
+}
+
+/// Makes a copy, and returns the new state. A failure is in that.
+pub(crate) fn run(paths: &Paths, config: &Config, lock: &Lock, urgency: Urgency) -> State {
+    let mut state = SCHEDULE.intact(paths).unwrap_or_default();
+    let request = LAST_COPY.intact(paths);
+    let urgency = if is_last_copy_wanted(paths, &state) { Urgency::Now } else { urgency };
+    state.begin(clock::unix_time());
+    store(paths, &state);
+
+    if let Err(cause) = attempt(paths, config, lock, urgency, &mut state) {
+        state.fail(clock::unix_time(), cause.to_string());
+    }
+    state.last_copy = request.map(|number| (number, state.shortcoming()));
+    store(paths, &state);
+    state
+}
+
+fn store(paths: &Paths, state: &State) {
+    if let Err(error) = SCHEDULE.write(paths, state) {
+        warn!("unable to write {}: {}; the status misses this copy", SCHEDULE.path(paths).display(), reason(&error));
+    }
+}
+
+fn attempt(paths: &Paths, config: &Config, lock: &Lock, urgency: Urgency, state: &mut State) -> base::Result<()> {
+    sources::require_data_partition(paths)?;
+    let node = Node::with_config(paths, config)?;
+    let mut report = current::read(paths)?;
+    current::add_round_trips(paths, &mut report);
+    let peers = Peers::of(paths, node.identity, &report);
+
+    if has_lost_holder(paths, state) {
+        state.holder = None;
+        state.copied = None;
+    }
+    let Some((holder, offer, access)) = open(&peers, urgency, state)? else {
+        state.find_nobody(clock::unix_time());
+        return Ok(());
+    };
+    state.copied = offer.copy_of(peers.own_id()).and_then(|held| held.contents.as_ref()).map(|contents| contents.time);
+    store(paths, state);
+
+    let began = clock::unix_time();
+    let settings = peers.settings(config, holder, (peers.own_id(), node.name), &access)?;
+    let of_holder = |cause: String| printable(&cause.replace("the server of backup.to", &holder.name));
+    let room = offer.room.saturating_add(access.unrecorded_bytes);
+    let outcome = run::copy(paths, config, &settings, lock, room).map_err(|cause| of_holder(cause.to_string()))?;
+
+    let failure = outcome.failure.map(of_holder);
+    state.needed_bytes = outcome.needed_bytes;
+    state.unfit = outcome.unfit;
+    let Some(length) = outcome.length else { return Err(failure.map_or("nothing was saved".into(), Error::from)) };
+
+    let mut volumes = outcome.volumes;
+    volumes.retain(|volume| volume.path != KEPT || backup::has_kept_data(paths, config));
+    let has_data = volumes.iter().any(|volume| volume.kind.has_data()) || sources::is_only_server(paths);
+    let contents = Contents { time: began, volumes, is_needed: has_data && !config.roles.is_ephemeral() };
+    peers.ask(holder, &Request::Report(contents))?;
+    state.end(began, length, failure);
+    if state.is_whole() {
+        release_former(&peers, state);
+        release_predecessor(paths, &peers);
+    }
+    Ok(())
+}
+
+/// Releases the copy from which this node was restored in full. Each run repeats that, because its holder may be away.
+fn release_predecessor(paths: &Paths, peers: &Peers) {
+    let Some(intent) = node_restore::FILE.intact(paths) else { return };
+    let holder = peers.all.iter().find(|peer| peer.is_alive && Some(&peer.name) == intent.holder.as_ref());
+    if let (Some(holder), Ok(predecessor)) = (holder, intent.series.parse())
+        && intent.items.iter().all(|item| item.state == ItemState::Restored)
+        && predecessor != *peers.own_id()
+    {
+        drop(peers.ask(holder, &Request::Release(predecessor)));
+    }
+}
+
+/// Chooses the holder, and prepares the copy there; `None` if no node takes copies.
+fn open<'a>(peers: &'a Peers, urgency: Urgency, state: &mut State) -> base::Result<Option<(&'a Peer, Offer, Access)>> {
+    let is_usable = |peer: &Peer| peer.is_direct && peer.id != *peers.own_id();
+    let present = state.holder.clone();
+    let is_holder = |peer: &Peer| present.as_ref().is_some_and(|holder| holder.id == peer.id);
+    let may_wait = urgency == Urgency::Scheduled && state.waits_for_holder(clock::unix_time());
+
+    let holder = peers.all.iter().find(|peer| is_holder(peer) && peer.is_alive && is_usable(peer));
+    let mut offers = match (holder.and_then(|peer| Some((peer, peers.offer(peer)?))), &present) {
+        // While all is well, no other node is asked.
+        (Some((peer, offer)), _) if offer.refusal.is_none() && offer.room > 0 && state.unfit.is_empty() => {
+            vec![(peer, offer)]
+        }
+        (None, Some(holder)) if may_wait => bail!("{} does not answer on a direct path", holder.name),
+        _ => peers.offers(),
+    };
+    offers.retain(|(peer, offer)| is_usable(peer) && offer.refusal.is_none());
+
+    let mut obstacle = None;
+    loop {
+        let candidates = Vec::from_iter(offers.iter().map(|(peer, it)| candidate(peers, peer, it, is_holder(peer))));
+        let Some(index) = holder::choose(&candidates, state.needed_bytes) else {
+            return match obstacle {
+                Some(cause) => Err(cause),
+                None if offers.is_empty() => Ok(None),
+                None => Err("the disk of each other node is 80 % full".into()),
+            };
+        };
+
+        let (peer, offer) = offers.swap_remove(index);
+        match peers.access(peer, &Request::Open) {
+            Ok(access) => {
+                if !is_holder(peer) {
+                    info!("{} holds the copy of this node's data from now on", printable(&peer.name));
+                }
+                state.entrust(Some(Holder { id: peer.id.clone(), name: peer.name.clone() }));
+                return Ok(Some((peer, offer, access)));
+            }
+            Err(cause) if is_holder(peer) && may_wait => return Err(cause),
+            Err(cause) => obstacle = Some(cause),
+        }
+        if is_holder(peer) {
+            offers = peers.offers();
+            offers.retain(|(peer, offer)| is_usable(peer) && offer.refusal.is_none() && !is_holder(peer));
+        }
+    }
+}
+
+fn candidate(peers: &Peers, peer: &Peer, offer: &Offer, is_holder: bool) -> Candidate {
+    let is_other = |held: &&Held| held.fate == Fate::Current && held.id != *peers.own_id();
+    Candidate {
+        round_trip: peer.round_trip,
+        room: offer.room,
+        has_bytes: offer.copy_of(peers.own_id()).map_or(0, Held::bytes),
+        is_holder,
+        load: offer.held.iter().filter(is_other).count(),
+    }
+}
+
+/// A former holder that is away is asked again after the next run.
+fn release_former(peers: &Peers, state: &mut State) {
+    let request = Request::Release(peers.own_id().clone());
+    state.former.retain(|id| peers.living(id).is_none_or(|peer| peers.ask(peer, &request).is_err()));
+}
+
+/// Releases all copies of a node whose owner has turned them off.
+pub(super) fn withdraw(paths: &Paths) {
+    let Some(before) = SCHEDULE.intact(paths).filter(|it| it.holder.is_some() || !it.former.is_empty()) else { return };
+    let Ok(peers) = Peers::read(paths) else { return };
+
+    let mut state = before.clone();
+    state.entrust(None);
+    state.copied = None;
+    release_former(&peers, &mut state);
+    if state != before {
+        store(paths, &state);
+    }
+}
