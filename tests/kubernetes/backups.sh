@@ -17,24 +17,26 @@ turn_backups_on() {
     done
 }
 
-# `local_volume K` creates the claim `db`, with its volume on node K, as local-path would.
+# `local_volume K [CLAIM NUMBER]` creates the claim, by default `db`, with its volume on node K, as local-path would.
 local_volume() {
+    local claim=${2:-db} name=pvc-${3:-1}
+    local volume=${volume%/*}/${name}_default_$claim
     on "$1" sh -c "mkdir -p $volume && chown 999 $volume" || return
     kube apply -f - <<END
 apiVersion: v1
 kind: PersistentVolume
-metadata: {name: pvc-1}
+metadata: {name: $name}
 spec:
   capacity: {storage: 1Gi}
   accessModes: [ReadWriteOnce]
   local: {path: $volume}
-  claimRef: {namespace: default, name: db}
+  claimRef: {namespace: default, name: $claim}
   nodeAffinity: {required: {nodeSelectorTerms: [{matchExpressions: [{key: kubernetes.io/hostname, operator: In, values: [node$1]}]}]}}
 ---
 apiVersion: v1
 kind: PersistentVolumeClaim
-metadata: {name: db}
-spec: {accessModes: [ReadWriteOnce], volumeName: pvc-1, resources: {requests: {storage: 1Gi}}}
+metadata: {name: $claim}
+spec: {accessModes: [ReadWriteOnce], volumeName: $name, resources: {requests: {storage: 1Gi}}}
 END
 }
 

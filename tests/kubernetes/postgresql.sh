@@ -16,9 +16,11 @@ fetch_postgresql() {
 # `lay_postgresql K` gives node K the programs, which stand for an image.
 lay_postgresql() { cp -a "$postgresql" "$LAB_STATE/node$1/rancher/lib/"; }
 
-# `postgresql_up SOURCE` creates the StatefulSet. SOURCE is the source of its volume, as YAML.
+# `postgresql_up SOURCE [LOG]` creates the StatefulSet. SOURCE is the source of its volume, as YAML. LOG is that of a
+# second volume, for the write-ahead log; the volumes then decide on the node.
 postgresql_up() {
-    local loader
+    local loader selector='kubernetes.io/hostname: node2' log_option='' log_volume='' log_mount=''
+    [ $# = 1 ] || selector='' log_option=--waldir=/wal/pg log_volume="- {name: wal, $2}" log_mount='- {name: wal, mountPath: /wal}'
     loader=$(ldd "$BASH" | awk '$1 ~ /ld-linux/ { print $1 }')
     kube apply -f - <<END
 apiVersion: apps/v1
@@ -29,12 +31,13 @@ spec:
   template:
     metadata: {labels: {app: postgresql}}
     spec:
-      nodeSelector: {kubernetes.io/hostname: node2}
+      nodeSelector: {$selector}
       terminationGracePeriodSeconds: 120
       securityContext: {runAsUser: 999}
       volumes:
       - {name: programs, hostPath: {path: /var/lib/rancher/postgresql}}
       - {name: data, $1}
+      $log_volume
       containers:
       - name: postgresql
         image: bed.invalid/busybox:1
@@ -47,7 +50,7 @@ spec:
         - -ec
         - |
           exec >>/data/log 2>&1
-          [ -e /data/pg/PG_VERSION ] || initdb --no-locale --auth=trust
+          [ -e /data/pg/PG_VERSION ] || initdb --no-locale --auth=trust $log_option
           pg_controldata | grep 'cluster state'
           exec postgres -k /data -h ''
         volumeMounts:
@@ -55,5 +58,6 @@ spec:
         - {name: programs, mountPath: '$loader', subPath: 'host/${loader##*/}', readOnly: true}
         - {name: programs, mountPath: /etc/passwd, subPath: passwd, readOnly: true}
         - {name: data, mountPath: /data}
+        $log_mount
 END
 }
