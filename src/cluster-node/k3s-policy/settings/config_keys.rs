@@ -1,4 +1,4 @@
-//! The keys that k3s 1.33 to 1.36 reads from config.yaml (pkg/cli/cmds of k3s), by role. With a misspelt key, a k3s
+//! The keys that k3s 1.33 to 1.37 reads from config.yaml (pkg/cli/cmds of k3s), by role. With a misspelt key, a k3s
 //! server only warns, and an agent exits. Here it is refused, with the most similar key as a suggestion.
 
 use crate::role::Role;
