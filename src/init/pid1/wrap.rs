@@ -48,7 +48,7 @@ pub fn run(version: &'static str) -> u8 {
             preparation::arm(Platform::Container, &foreign);
             preparation::adopt_orphans(&options);
             match preparation::follow_parent(&options, inherited.parent) {
-                Ok(()) => command::run(options, inherited.signal_state, foreign),
+                Ok(()) => command::run(options, inherited.signal_state, foreign, command::CodePages::Keep),
                 Err(status) => status,
             }
         }

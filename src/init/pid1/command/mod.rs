@@ -76,6 +76,14 @@ enum Age {
     Trimmed,
 }
 
+/// What an idle PID 1 does with the pages of its program. Faulting them in again delays a stop signal.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum CodePages {
+    /// For `clusteros-init`, most of which is for tables.
+    Trim,
+    Keep,
+}
+
 /// The state of PID 1 while it runs a command, or only reaps (`-P`).
 struct Wrapper {
     wrap: WrapOptions,
@@ -91,6 +99,7 @@ struct Wrapper {
     possible_stop: Option<PossibleStop>,
     foreign: Vec<ForeignChild>,
     age: Age,
+    code_pages: CodePages,
     has_reaped_orphan: bool,
     /// Whether the kernel reaps the children that exit from now on.
     kernel_reaps: bool,
@@ -104,7 +113,7 @@ struct Wrapper {
 }
 
 /// Runs the command of `options` until it and its orphans have exited. Returns the exit status.
-pub fn run(mut options: Options, signal_state: SignalState, foreign: Vec<ForeignChild>) -> u8 {
+pub fn run(mut options: Options, signal_state: SignalState, foreign: Vec<ForeignChild>, code_pages: CodePages) -> u8 {
     options.apply_environment(|name| std::env::var_os(name));
     log::set_max_level(options.level());
     if options.wrap.peer == Some(CompatInit::DumbInit) {
@@ -136,6 +145,7 @@ pub fn run(mut options: Options, signal_state: SignalState, foreign: Vec<Foreign
         possible_stop: None,
         foreign,
         age: Age::Young,
+        code_pages,
         has_reaped_orphan: false,
         kernel_reaps: false,
         has_more_exits: false,
@@ -238,7 +248,7 @@ impl Wrapper {
     /// Waits for a signal, for the exit of the command, or for the next deadline. The loop waits nowhere else.
     fn sleep(&mut self) {
         let is_idle = !self.has_more_exits && self.shutdown.is_none() && self.launch.is_none();
-        if is_idle && self.age == Age::Settled {
+        if is_idle && self.age == Age::Settled && self.code_pages == CodePages::Trim {
             self.age = Age::Trimmed;
             // Any further work before the wait would map the pages again.
             memory::trim();
