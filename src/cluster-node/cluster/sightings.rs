@@ -24,6 +24,9 @@ pub struct Sightings {
     /// damaged. It is `None` while that file is damaged, so that the owner can end that state by removing the file.
     #[serde(default)]
     key: Option<Fingerprint>,
+    /// This node's gossip address. The former one stays while a member was last seen at the present one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    own_address: Option<SocketAddr>,
     /// The missing members, the most recently seen first.
     #[serde(skip)]
     missing: Vec<Missing>,
@@ -148,6 +151,10 @@ impl Sightings {
             }
         }
 
+        if let Some(own) = listed.get(membership.name()) {
+            has_changed |= self.follow_own_address(SocketAddr::new(own.addr.to_canonical(), own.port));
+        }
+
         let key = if self.members.is_empty() { None } else { membership.intact_key() };
         has_changed |= self.key != key;
         self.key = key;
@@ -162,6 +169,20 @@ impl Sightings {
             self.stored_at = now;
         }
         is_due
+    }
+
+    /// Has a missing member whose address this node has taken sought at this node's former one: DHCP and Docker swap
+    /// addresses. Returns whether the stored address has changed.
+    fn follow_own_address(&mut self, present: SocketAddr) -> bool {
+        let is_taken_over = self.members.values().any(|member| member.addresses.contains(&present));
+        if !is_taken_over {
+            return self.own_address.replace(present) != Some(present);
+        }
+
+        for member in self.missing.iter_mut().filter(|member| member.addresses.contains(&present)) {
+            member.addresses.extend(self.own_address.filter(|former| *former != present));
+        }
+        false
     }
 
     /// The missing members, the most recently seen first. Of several identities with one name, only the most recently

@@ -168,18 +168,21 @@ pub struct TimeStore {
     paths: Paths,
     /// When the next write is due; `None` until the node is up for the first time.
     due: Option<Instant>,
+    /// What the clock showed at the last write.
+    written_at: UnixTime,
     warned: bool,
 }
 
 impl TimeStore {
     /// Creates a store that has not written yet.
     pub fn new(paths: &Paths) -> TimeStore {
-        TimeStore { paths: paths.clone(), due: None, warned: false }
+        TimeStore { paths: paths.clone(), due: None, written_at: UnixTime::EPOCH, warned: false }
     }
 
-    /// Writes the time if the last write is at least `STORE_INTERVAL` ago. Called while the node is up.
+    /// Writes the time if the last write is at least `STORE_INTERVAL` ago, or if the clock was set back: the next boot
+    /// would restore the wrong time. Called while the node is up.
     pub fn store_if_due(&mut self) {
-        if self.due.is_none_or(|due| due <= Instant::now()) {
+        if self.due.is_none_or(|due| due <= Instant::now()) || unix_time() < self.written_at {
             self.due = Some(Instant::now() + STORE_INTERVAL);
             self.write();
         }
@@ -196,6 +199,7 @@ impl TimeStore {
     fn write(&mut self) {
         let path = self.paths.clock();
         let now = unix_time();
+        self.written_at = now;
         let now = LastStep::read(&self.paths).map_or(now, |step| step.time_to_store(now));
         if check_plausible(now, built()).is_err() {
             return;
@@ -219,6 +223,10 @@ impl TimeStore {
 pub fn restore(paths: &Paths) {
     // The unit `time` may have set the clock already, from a better source.
     if LastStep::read(paths).is_some_and(|step| step.source != Source::Guess) {
+        return;
+    }
+    // If the agent has run in this boot, a clock that is behind the stored time has been corrected since.
+    if is_synchronized() || paths.peers_json().exists() {
         return;
     }
 

@@ -147,6 +147,9 @@ fn a_node_that_runs_while_its_clock_is_a_day_back_is_connected_within_ten_second
     eprintln!("connected {:?} after it was up", began.elapsed());
     assert!(began.elapsed() < Duration::from_secs(10), "{:?}", began.elapsed());
     assert_eq!(two.log().matches("info: the clock was set back").count(), 1, "{}", two.log());
+
+    let saved_time = || kit::read(clock_file(&two.node)).ok()?.trim().parse::<u64>().ok();
+    wait_until("the corrected time is saved", SOON, || saved_time().is_some_and(|saved| saved <= now()));
 }
 
 /// Tags: host
@@ -195,12 +198,30 @@ fn an_invalid_saved_time_is_a_warning_and_a_container_never_sets_the_clock() {
     assert_eq!(warning_for_clock_file("4294967295\n"), format!("{unable}{far}{left}"));
 
     let behind = warning_for_clock_file(&format!("{}\n", now() + DAY));
-    assert!(behind.starts_with("node-agent: warning: unable to set the clock forward from "), "{behind}");
-    let suffix = ", when this node was up last: this is a container, and the clock is its host's; set it on the host, or other nodes may not \
-               hear this one at once";
-    assert!(behind.ends_with(suffix), "{behind}");
+    if clusteros_init::sys::clock::is_synchronized() {
+        assert_eq!(behind, "", "a synchronized clock is left alone");
+    } else {
+        assert!(behind.starts_with("node-agent: warning: unable to set the clock forward from "), "{behind}");
+        let suffix = ", when this node was up last: this is a container, and the clock is its host's; set it on the \
+                      host, or other nodes may not hear this one at once";
+        assert!(behind.ends_with(suffix), "{behind}");
+    }
 
     assert_eq!(warning_for_clock_file(&format!("{}\n", now() - DAY)), "");
+}
+
+/// Tags: host
+#[test]
+fn a_restart_of_wg0_does_not_undo_a_correction_of_the_clock() {
+    need!(no_wireguard());
+    let mut running = RunningNode::start(Node::new(), "192.0.2.1");
+    running.agent.end();
+    fs::write(clock_file(&running.node), format!("{}\n", now() + DAY)).expect("the time before the correction");
+
+    assert!(running.node.run(&["wg0", "--down"]).status.success());
+    let log = running.node.up_with(&[("container", "test")]).0.log();
+
+    assert!(!log.contains("clock"), "{log}");
 }
 
 /// Namespaces share the clock, so no node can have a different time. The test therefore binds the clock port of the

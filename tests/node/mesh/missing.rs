@@ -10,7 +10,7 @@ use crate::cluster::Cluster;
 use crate::homes::{await_full_mesh, eventually};
 use crate::internet::{Internet, Nat, SERVER, no_nat};
 use crate::namespaces::{Node, no_wireguard, now};
-use crate::router::report;
+use crate::router::{Router, await_connected, report};
 use crate::running_node::RunningNode;
 use kit::need;
 
@@ -96,4 +96,47 @@ fn a_missing_member_is_a_warning_with_its_time_until_it_is_removed() {
     let nodes = [&cluster[1], &cluster[2]];
     cluster.run(2, &["remove", &name]);
     eventually("no member is missing", &nodes, || nodes.iter().all(|node| report(node)["missing"].is_null()));
+}
+
+#[test]
+fn two_nodes_meet_again_after_they_have_swapped_addresses() {
+    need!(no_wireguard());
+    let one = Node::new();
+    let two = Node::new();
+    one.namespace.wire(&two.namespace);
+    let one = RunningNode::start(one, "192.0.2.1");
+    let two = RunningNode::start(two, "192.0.2.2");
+    eventually("it joins", &[&two], || two.cli(&["join", "192.0.2.1"]).0 == Some(0));
+    await_connected(&[&one, &two]);
+    for (running, other) in [(&one, "192.0.2.2"), (&two, "192.0.2.1")] {
+        let path = running.node.root.join("var/lib/cluster-os/last-seen.json");
+        eventually("it stores the other", &[running], || kit::read(&path).is_ok_and(|text| text.contains(other)));
+    }
+
+    let (one, two) = (one.end(), two.end());
+    for (node, link, address) in [(&one, "wire", "192.0.2.2"), (&two, "far", "192.0.2.1")] {
+        node.namespace.run(&format!("ip -4 address flush dev {link}"));
+        node.namespace.run(&format!("ip address add {address}/24 dev {link}"));
+    }
+    let one = RunningNode::start(one, "192.0.2.2");
+    let two = RunningNode::start(two, "192.0.2.1");
+
+    await_connected(&[&one, &two]);
+}
+
+#[test]
+fn the_last_member_is_healthy_although_its_seed_is_gone() {
+    need!(no_wireguard());
+    let mut cluster = Cluster::new(2);
+    let name = cluster.name(1).to_owned();
+    let _off = cluster.shut_down(1);
+    let config = cluster[2].node.root.join("etc/cluster-os/node.yaml");
+    let text = kit::read(&config).expect("node.yaml").replace("[]", &format!("[{}]", Router::address(1)));
+    fs::write(&config, text).expect("a seed");
+    cluster[2].restart_agent();
+    cluster.await_status(2, "no verified peer is alive");
+
+    cluster.run(2, &["remove", &name, "--force"]);
+
+    eventually("it is healthy", &[&cluster[2]], || cluster[2].cli(&["status", "--check"]).0 == Some(0));
 }

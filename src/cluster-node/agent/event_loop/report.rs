@@ -40,10 +40,13 @@ impl Agent<'_> {
         let members = reconciler.members()?;
         let history = reconciler.history();
         let is_alone = history.alone_since.is_some();
+        // The last member still tries its targets, but expects no answer.
+        let expects_others = !reconciler.membership().is_last_member();
+        let targets = if expects_others { reconciler.targets() } else { &[] };
 
         let local = reconciler.local();
         let roster = reconciler.roster();
-        let mut document = Document::new(local, self.node.ula(), self.interface, members, roster, reconciler.targets());
+        let mut document = Document::new(local, self.node.ula(), self.interface, members, roster, targets);
         document.since(&history.peer_since);
         document.paths(reconciler);
         document.lost(&history.lost);
@@ -58,7 +61,7 @@ impl Agent<'_> {
         document.findings.extend(self.copied_disk());
         document.findings.extend(document.membership.problems());
 
-        let reasons = self.reasons.borrow().current(is_alone, clock::uptime());
+        let reasons = self.reasons.borrow().current(is_alone && expects_others, clock::uptime());
         Some(Draft { document, reasons })
     }
 

@@ -364,6 +364,18 @@ impl Membership {
         &self.barred
     }
 
+    /// This node's name in gossip.
+    pub(crate) fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// Whether this node is the only member, and knows that from a removal or a rotation. A node that has yet to find
+    /// its cluster is also the only member of its ledger.
+    pub fn is_last_member(&self) -> bool {
+        let is_only_member = self.is_member() && self.ledger.members().all(|join| join.node == *self.own_id());
+        is_only_member && self.ledger.is_rekeyed() && !self.stored.damaged
+    }
+
     /// Whether the other members may forget this node.
     pub(crate) fn is_own_ephemeral(&self) -> bool {
         self.ephemeral
