@@ -337,7 +337,7 @@ leave() {
         because "it has not left: $(status "$seed")" || return
     # A service that waits for its restart is `activating`.
     within "$generous" is_gossip_inactive || return
-    cures "$pc" '^wrong .*gossip has not answered' has_left "$pc" || return
+    cures "$pc" '^wrong .*this node has left the cluster' has_left "$pc" || return
     connects
 }
 

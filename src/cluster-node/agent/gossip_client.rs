@@ -34,6 +34,9 @@ const MEMBERS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for a test connection to a lost node, before gossip is asked to join it.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Timeout for leaving. Serf takes 1.3 to 1.6 s, and longer only if packets are lost.
+pub const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// How long gossip keeps the detours that an earlier agent has set, if this agent needs none. A detour makes gossip
 /// reach a member through its mesh address.
 const INHERITED_DETOURS_LIFETIME: Duration = Duration::from_secs(10);
@@ -99,6 +102,12 @@ pub async fn follow(own: Own, mut detours: watch::Receiver<Tags>, out: Sender<Ev
         sleep(delay).await;
         delay = (delay * 2).min(MAX_RECONNECT_DELAY);
     }
+}
+
+/// Tells gossip to leave, and waits at most `limit` until the other nodes are informed. Gossip then exits.
+pub async fn leave(rpc: &str, password: &str, limit: Duration) -> Result<(), Error> {
+    let request = async { Client::connect(rpc, password).await?.leave(LEAVE_TIMEOUT).await };
+    timeout(limit, request).await.unwrap_or(Err(Error::Timeout))
 }
 
 /// Connects to gossip. Only the first request shows whether it accepts the password.

@@ -178,16 +178,20 @@ pub fn restart(unit: &str) -> Result<(), Error> {
 
 /// Makes PID 1 restart a unit, or start it if it is inactive, and waits until the unit is up.
 pub fn restart_and_wait(unit: &str) -> Result<(), Error> {
-    run(&mut initctl(INITCTL, &["restart", "--wait", unit]))
+    match systemd_service(unit) {
+        Some(service) => run(&mut systemctl("systemctl", &["restart"], service)),
+        None => run(&mut initctl(INITCTL, &["restart", "--wait", unit])),
+    }
 }
 
 fn restart_by(verb: &str, unit: &str) -> Result<(), Error> {
-    let is_systemd = Paths::new("/".into()).supervisor() == Supervisor::Systemd;
-    let (program, unit) = match advice::service(unit) {
-        Some(service) if is_systemd => ("systemctl", service),
-        _ => (INITCTL, unit),
-    };
+    let (program, unit) = systemd_service(unit).map_or((INITCTL, unit), |service| ("systemctl", service));
     run(&mut systemctl(program, &[verb, "--no-block"], unit))
+}
+
+/// The service that stands for a unit; `None` unless the supervisor is systemd.
+fn systemd_service(unit: &str) -> Option<&'static str> {
+    if Paths::new("/".into()).supervisor() == Supervisor::Systemd { advice::service(unit) } else { None }
 }
 
 fn start(unit: &str) -> Result<(), Error> {

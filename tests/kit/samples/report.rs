@@ -79,6 +79,7 @@ pub fn document() -> Document {
         reasons: Vec::new(),
         news: Freshness::default(),
         expelled_by: None,
+        left: None,
         membership: cluster::membership::Status::default(),
         overlap: None,
         kubernetes: None,

@@ -151,8 +151,9 @@ impl Fleet {
                 let running = slot.running.take().expect("it runs");
                 if fault == Fault::Stop {
                     // Gossip that has just started does not listen yet.
-                    let (code, _, error) = running.cli(&["leave"]);
-                    assert!(code == Some(0) || error.contains("connection refused"), "{error}");
+                    let output = running.try_leave();
+                    let error = String::from_utf8_lossy(&output.stderr);
+                    assert!(output.status.success() || error.contains("connection refused"), "{error}");
                 }
                 let node = running.end();
                 if fault == Fault::Move {

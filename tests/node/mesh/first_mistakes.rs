@@ -231,10 +231,28 @@ fn a_node_that_was_stopped_or_has_left_says_so() {
     second.run("initctl start node-agent --wait");
 
     second.run("node-agent leave");
-    eventually("gossip stays down", || says(&second, "gossip has not answered"));
-    assert!(says(&first, "when it left"), "{}", first.status());
+    assert!(says(&second, "this node has left the cluster"), "{}", second.status());
+    eventually("the other node knows", || says(&first, "when it left"));
+    for command in ["status --check", "invite", "nodes", "keys rotate", "guest add laptop", "expel n1"] {
+        let (code, _, error) = second.shell(&format!("node-agent {command}"));
+        assert_eq!(code, Some(1), "{command}: {error}");
+        assert!(error.contains("this node has left the cluster"), "{command}: {error}");
+    }
 
-    second.run("initctl restart gossip");
+    let is_out = || {
+        let status = second.shell("node-agent status").1;
+        second.shell("initctl status gossip").1.contains("done") && status.contains("this node has left the cluster")
+    };
+    assert_eq!(second.shell("node-agent join 127.0.0.1:1").0, Some(1));
+    eventually("a failed join leaves it out", is_out);
+    second.shell("initctl reboot");
+    eventually("it starts again", || second.boots().len() == 2);
+    eventually("a reboot leaves it out", is_out);
+    second.run("initctl restart node-agent --wait");
+
+    let status = second.run("node-agent status");
+    let (_, remedy) = status.split_once("to return, type: ").expect("a remedy");
+    second.run(remedy.lines().next().expect("a command"));
     await_connected(&[first, second]);
 }
 

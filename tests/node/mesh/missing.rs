@@ -140,3 +140,21 @@ fn the_last_member_is_healthy_although_its_seed_is_gone() {
 
     eventually("it is healthy", &[&cluster[2]], || cluster[2].cli(&["status", "--check"]).0 == Some(0));
 }
+
+#[test]
+fn a_leave_that_no_node_hears_closes_the_tunnels() {
+    need!(no_wireguard());
+    let mut cluster = Cluster::new(2);
+    cluster.cut(&[2]);
+    cluster[2].agent.end();
+
+    cluster.run(2, &["leave"]);
+    assert!(cluster[2].node.dump().peers.is_empty());
+
+    cluster.heal();
+    cluster[2].restart_gossip();
+    cluster[2].restart_agent();
+    kit::wait_until("the agent ends gossip", kit::EVENTUALLY, || matches!(cluster[2].gossip.0.try_wait(), Ok(Some(_))));
+    assert!(cluster[2].node.dump().peers.is_empty());
+    cluster.await_status(2, "this node has left the cluster");
+}

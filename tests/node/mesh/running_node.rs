@@ -116,11 +116,16 @@ impl RunningNode {
         self.reconfigure(advertise, networking);
     }
 
-    /// Leaves the cluster, as the owner's command does.
+    /// Leaves the cluster until the next start, as gossip's stop command does at a shutdown.
     #[track_caller]
     pub fn leave(&self) {
-        let (code, _, error) = self.cli(&["leave"]);
-        assert_eq!(code, Some(0), "{error}");
+        let output = self.try_leave();
+        assert!(output.status.success(), "{output:?}");
+    }
+
+    pub fn try_leave(&self) -> std::process::Output {
+        let mut leave = self.node.command(&["leave"]);
+        self.node.namespace.enter(|| leave.env("CLUSTEROS_STOP", "shutdown").output()).expect("a leave")
     }
 
     /// Restarts gossip and the agent with another configuration, without a leave.
@@ -143,9 +148,7 @@ impl RunningNode {
     /// Shuts the node down as PID 1 does.
     #[track_caller]
     pub fn shut_down(self) -> Node {
-        let mut leave = self.node.command(&["leave"]);
-        let output = self.node.namespace.enter(|| leave.env("CLUSTEROS_STOP", "shutdown").output()).expect("a leave");
-        assert!(output.status.success(), "{output:?}");
+        self.leave();
         self.end()
     }
 
@@ -300,21 +303,15 @@ fn a_node_joins_has_a_name_and_leaves() {
 
     let (code, out, err) = two.cli(&["leave"]);
     assert_eq!((code, err.as_str()), (Some(0), "node-agent: info: left the cluster\n"), "{out}");
-    assert!(out.starts_with("the other nodes close their tunnels to this one; "), "{out}");
+    assert!(out.starts_with("this node stays out, also after a reboot; "), "{out}");
     wait_until("the tunnel is closed", SETTLE_TIMEOUT, || one.node.dump().peers.is_empty());
     wait_until("the name is gone", SETTLE_TIMEOUT, || !one.hosts().contains(&hosts_line(&two)));
     assert_eq!(one.hosts().matches(".mesh\n").count(), 1, "{}", one.hosts());
     wait_until("the node that left has no names", SETTLE_TIMEOUT, || two.hosts() == "127.0.0.1\tlocalhost\n");
     wait_until("its gossip has ended", EVENTUALLY, || two.gossip.0.try_wait().expect("its status").is_some());
 
-    let (code, _, err) = two.cli(&["leave"]);
-    assert_eq!(code, Some(1), "{err}");
-    assert!(err.starts_with("node-agent: error: unable to leave the cluster: gossip at 127.0.0.1:7373: "), "{err}");
-    two.restart_gossip();
-    wait_until("it leaves again", EVENTUALLY, || {
-        let (code, out, _) = two.cli(&["leave", "--json"]);
-        code == Some(0) && json(&out) == json!({ "version": 1, "left": true })
-    });
+    let (code, out, err) = two.cli(&["leave", "--json"]);
+    assert_eq!((code, json(&out)), (Some(0), json!({ "version": 1, "left": true })), "{err}");
 }
 
 #[test]

@@ -139,7 +139,7 @@ pub(super) enum Command {
     Etcd(EtcdArgs),
     /// Leave the cluster, and end gossip.
     ///
-    /// The other nodes close their tunnels to this one, until its next start.
+    /// This node closes its tunnels, and stays out until a `join` succeeds, also after a reboot.
     ///
     /// The unit gossip runs this as its stop command. In that role it leaves the cluster only when the whole node shuts
     /// down. When only the unit is stopped or restarted, the node stays in the cluster.

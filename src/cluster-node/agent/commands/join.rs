@@ -7,8 +7,9 @@ use log::{info, warn};
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
-use super::leave::has_left;
+use super::leave::{has_gossip_left, tell_gossip};
 use crate::diagnostics::cause_text;
+use crate::gossip_client::LEAVE_TIMEOUT;
 use crate::membership::control;
 use cluster::membership::{Command, Standing};
 use cluster::{Status, reconciler};
@@ -16,8 +17,8 @@ use config::GOSSIP_PORT;
 use gossip::problem::{Cause, JoinFailure};
 use mesh::keyring::Fingerprint;
 use node::rpc::{Client, Error};
-use node::state::seeds;
 use node::state::serf_config::Gossip;
+use node::state::{left, seeds};
 use node::{Failure, Host, Paths, print_json, print_text, runtime, supervisor, underlay};
 
 /// The interval at which a join is repeated. Gossip accepts a lost node at a new address 10 s after it has lost the
@@ -48,6 +49,32 @@ struct Joined {
 
 /// Tells gossip to join through `targets`, and prints how many answered, as JSON if `json`. Exit code 1 if none did.
 pub fn join(host: &Host, targets: &[String], json: bool) -> Result<(), Failure> {
+    let answered = if left::has_left(&host.paths) { rejoin(host, targets)? } else { join_through(host, targets)? };
+
+    if json {
+        return print_json(&Joined { version: 1, asked: targets.len(), answered });
+    }
+    print_text(&format!(
+        "joined through {answered} of {}; 'node-agent peers' shows the members that come in\n",
+        targets.len()
+    ))
+}
+
+/// Brings back a node that has left. Its tunnels stay closed until a target has answered.
+fn rejoin(host: &Host, targets: &[String]) -> Result<u64, Failure> {
+    let paths = &host.paths;
+    let stays_out = |cause: &str| Failure::failed(format!("{cause}; this node has left the cluster, and stays out"));
+    let _lock = left::lock(paths).map_err(|error| stays_out(&format!("unable to join: {error}")))?;
+
+    join_through(host, targets).map_err(|failure| {
+        // If this fails, the agent ends gossip.
+        drop(Gossip::read(paths).and_then(|gossip| tell_gossip(&gossip, LEAVE_TIMEOUT)));
+        stays_out(&failure.text)
+    })
+}
+
+/// Returns how many of the targets have answered.
+fn join_through(host: &Host, targets: &[String]) -> Result<u64, Failure> {
     let paths = &host.paths;
     let all = targets.join(", ");
     let failed = |cause: String, next: &str| Failure::failed(format!("unable to join {all}: {cause}; {next}"));
@@ -62,7 +89,7 @@ pub fn join(host: &Host, targets: &[String], json: bool) -> Result<(), Failure> 
         return Err(failed(own_node_cause.to_owned(), OWN_ADDRESS_ADVICE));
     }
 
-    if has_left() {
+    if left::has_left(paths) || has_gossip_left() {
         supervisor::restart_and_wait("gossip").map_err(|cause| failed(cause.to_string(), gossip_advice))?;
     }
 
@@ -98,25 +125,20 @@ pub fn join(host: &Host, targets: &[String], json: bool) -> Result<(), Failure> 
         {
             warn!("unable to write {}: {error}; add {all} to NODE_JOIN to keep it", paths.joined().display());
         }
-        // An error is ignored: without this event the other nodes read the membership one second later.
+        let ended = if outcome.is_ok() { left::end(paths) } else { Ok(()) };
+        // An error is ignored: without this event the nodes read the membership a little later.
         drop(client.broadcast_refresh().await);
-        Ok((joined, outcome))
+        Ok((joined, outcome, ended))
     };
 
-    let (joined, outcome) = runtime()?.block_on(attempt).map_err(|error| match error {
+    let (joined, outcome, ended) = runtime()?.block_on(attempt).map_err(|error| match error {
         Error::NotJoined(failures) => failed(one_line(&failures), NO_ANSWER_ADVICE),
         Error::Rejected(cause) => failed(cause, NO_ANSWER_ADVICE),
         error => failed(format!("gossip at {}: {error}", gossip.rpc_addr), gossip_advice),
     })?;
     outcome.map_err(|(cause, next)| failed(cause.to_owned(), next))?;
-
-    if json {
-        return print_json(&Joined { version: 1, asked: targets.len(), answered: joined });
-    }
-    print_text(&format!(
-        "joined through {joined} of {}; 'node-agent peers' shows the members that come in\n",
-        targets.len()
-    ))
+    ended.map_err(|error| failed(format!("unable to record it: {error}"), "repair the disk"))?;
+    Ok(joined)
 }
 
 /// Whether `target` is literally one of this host's `addresses`, with gossip's `port`.

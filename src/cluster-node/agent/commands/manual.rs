@@ -14,7 +14,7 @@ const OTHERS: [(&str, &str); 3] = [
     ("NOTIFY_SOCKET", "The socket for the message of sd_notify that `wg0`, `start` or `k3s` is ready."),
 ];
 
-const FILES: [(&str, &str); 13] = [
+const FILES: [(&str, &str); 14] = [
     ("/etc/cluster-os/node.yaml", "The configuration."),
     ("/var/lib/cluster-os/identity.json", "The identity of the node: its private key."),
     ("/var/lib/cluster-os/keyring", "The keys of the cluster, the one in use first. Gossip keeps it."),
@@ -25,6 +25,7 @@ const FILES: [(&str, &str); 13] = [
         "The last time at which the node was running, in seconds since 1970. A clock that is behind is set forward to it.",
     ),
     ("/var/lib/cluster-os/joined", "The addresses and names that were given to join."),
+    ("/var/lib/cluster-os/left", "Exists from leave until a join succeeds."),
     ("/var/lib/cluster-os/last-seen.json", "When and where each member was last seen."),
     ("/var/lib/cluster-os/alerts.json", "The faults that were seen, and which of them were reported."),
     ("/var/lib/cluster-os/seeds", "Addresses at which the gossip of other nodes was last reached."),

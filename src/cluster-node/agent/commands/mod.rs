@@ -36,6 +36,7 @@ use cli::{Invocation, help};
 use keys::{Origin, Step, rotation};
 use network::{firewall, netconf};
 use node::start_failure;
+use node::state::left;
 use node::{Failure, Host, Paths, print_text};
 use status::{View, metrics};
 use upgrade::rollout;
@@ -54,6 +55,16 @@ fn behind_firewall(
     step().inspect_err(|_| firewall::load_without_mesh(paths))
 }
 
+/// Whether the command asks the other nodes, or passes on what this node knows of them.
+fn needs_cluster(command: &Command) -> bool {
+    match command {
+        Command::Upgrade(args) => args.all || args.now,
+        Command::Expel { .. } | Command::Remove(_) | Command::Invite { .. } | Command::Keys(_) => true,
+        Command::Guest(_) | Command::Nodes { .. } | Command::Mesh(_) | Command::Alerts { .. } => true,
+        _ => false,
+    }
+}
+
 pub fn run(words: Vec<OsString>, build: &str) -> Result<(), Failure> {
     let usage_error =
         |mistake| arguments::usage_error(&Paths::new("/".into()), &arguments::command_name(&words), &mistake);
@@ -64,6 +75,10 @@ pub fn run(words: Vec<OsString>, build: &str) -> Result<(), Failure> {
     };
     let host = &Host::new(&Paths::new(root.clone().unwrap_or_else(|| "/".into())));
     let paths = &host.paths;
+
+    if needs_cluster(&command) {
+        left::refuse(paths)?;
+    }
 
     match command {
         Command::Init => {

@@ -16,7 +16,7 @@ use cluster::reconciler::{Action, Event, Host};
 use config::Config;
 use network::probe::peer_clocks;
 use network::wg::{self, Changes, Mode, Settings};
-use node::state::{host_address, seeds, stored};
+use node::state::{host_address, left, seeds, stored};
 use node::{Node, clock, underlay};
 
 impl Agent<'_> {
@@ -163,6 +163,7 @@ impl Agent<'_> {
             lans,
             named: if advertises_name { config.discovery.advertised_address() } else { None },
             has_etcd: k3s::must_keep_address(self.paths, self.node),
+            has_left: left::has_left(self.paths),
         }
     }
 

@@ -27,7 +27,7 @@ use network::report::Document;
 use network::wg::{self, Changes, Settings};
 use node::files::watch::FileWatch;
 use node::files::{Location, create_parent};
-use node::state::{boots, stored};
+use node::state::{boots, left, stored};
 use node::{Failure, Node, Paths, clock, lock, runtime, supervisor};
 
 /// How long to wait for the agent's lock. A child of a killed agent holds the lock until its exec.
@@ -131,8 +131,9 @@ async fn run(paths: &Paths, node: &mut Node, setup: Setup) -> std::io::Result<En
     // The capacity of one gives backpressure: memberships are not read faster than the loop handles them.
     let (sender, mut events) = mpsc::channel(1);
     let interface = node.config.networking.interface.clone();
-    let mut files =
-        FileWatch::new(&[paths.keyring(), paths.expelled(), paths.k3s_tag(), paths.k3s_restore(), paths.k3s_etcd()]);
+    let mut watched = vec![paths.keyring(), paths.expelled(), paths.k3s_tag(), paths.k3s_restore(), paths.k3s_etcd()];
+    watched.extend(left::marks(paths));
+    let mut files = FileWatch::new(&watched);
     let mut clock_steps = FileWatch::new(&[paths.clock_json()]);
 
     let _firewall = network::firewall::Watcher::spawn(paths, node);

@@ -7,6 +7,7 @@ use log::{Level, info, log, warn};
 
 use super::agent::Agent;
 use crate::diagnostics::Reason;
+use crate::gossip_client::{self, LEAVE_TIMEOUT};
 use base::Time;
 use findings::{Finding, Kind, Severity};
 use mesh::keyring::Fingerprint;
@@ -14,6 +15,7 @@ use mesh::overlap::Overlap;
 use network::report::Document;
 use network::wg::{self, Mode};
 use node::files::{self, Location};
+use node::state::left;
 use node::{Paths, clock, notify};
 
 /// Minimum interval between probes of the hosts that contact this node with another key.
@@ -29,6 +31,9 @@ impl Agent<'_> {
         if !device_failed && has_logged_problem {
             self.outputs.last_message.clear();
             info!("{} is up, and its peers are up to date", self.interface);
+        }
+        if left::has_left(self.paths) {
+            return self.stay_out();
         }
         if new_members {
             self.outputs.hosts_are_current = false;
@@ -59,6 +64,28 @@ impl Agent<'_> {
             self.report_status(format!("waiting for {}", self.interface));
         } else {
             self.report_peers(&document);
+        }
+    }
+
+    /// The outputs of a node that has left. Its gossip starts with the node, and so has to leave again.
+    fn stay_out(&mut self) {
+        self.outputs.hosts_are_current = false;
+        self.outputs.names.clear(self.paths);
+
+        let (local, roster) = (self.reconciler.local(), self.reconciler.roster());
+        let mut document = Document::new(local, self.node.ula(), self.interface, &[], roster, &[]);
+        Mode::word(self.link.mode()).clone_into(&mut document.own.mode);
+        document.show_as_left(self.paths);
+        self.write_report(&document);
+
+        self.report_status("has left the cluster".to_owned());
+        if !self.outputs.ready {
+            self.report_ready_anyway();
+        }
+        if self.reconciler.is_gossip_connected() && !left::is_locked(self.paths) {
+            let own = self.own();
+            // After a failure the next iteration asks again.
+            tokio::spawn(async move { gossip_client::leave(&own.rpc, &own.password, LEAVE_TIMEOUT).await });
         }
     }
 

@@ -82,6 +82,11 @@ impl Reconciler {
     /// Queues the operations that give the device the roster's peers. `may_be_stale`: the known state may be outdated,
     /// so the device is read first if an operation is only right for a dead session. Returns the next step.
     pub(super) fn compare_device(&mut self, may_be_stale: bool) -> Step {
+        if self.host.has_left {
+            self.close_tunnels();
+            return Step::Report;
+        }
+
         // Until gossip has answered, the peers of the device stay.
         let (Some(members), Some(known)) = (&self.members, self.observed()) else { return Step::Report };
         // An announced endpoint that the host does not have means NAT.
@@ -109,6 +114,16 @@ impl Reconciler {
             self.device.writing = Some(difference);
         }
         Step::Report
+    }
+
+    /// Queues the removal of all peers.
+    fn close_tunnels(&mut self) {
+        self.device.peering.compare_all_next();
+        let (true, Some(known)) = (self.device.is_open, &mut self.device.known) else { return };
+        let removals = Vec::from_iter(known.peers.drain(..).map(|peer| Operation::Remove(peer.key)));
+        if !removals.is_empty() {
+            self.actions.push_back(Action::WriteDevice(removals));
+        }
     }
 
     /// The peers that an earlier agent left on the device, that gossip has not shown yet, and that the ledger does not

@@ -163,6 +163,8 @@ pub struct Host {
     pub named: Option<IpAddr>,
     /// Whether an etcd is registered under this node's mesh address, so that the node must keep the address.
     pub has_etcd: bool,
+    /// Whether this node has left the cluster. It then has no tunnel, and joins no node by itself.
+    pub has_left: bool,
 }
 
 /// The circumstances of a failed action on the device.

@@ -91,7 +91,7 @@ impl Reconciler {
             agent_ports: clocks::PORT..=LAST_AGENT_PORT,
         };
 
-        let wanted: BTreeMap<WgKey, Ipv4Addr> = if self.guests.failure.is_some() {
+        let wanted: BTreeMap<WgKey, Ipv4Addr> = if self.guests.failure.is_some() || self.host.has_left {
             BTreeMap::new()
         } else {
             guests.iter().map(|guest| (guest.key, guest.address)).collect()

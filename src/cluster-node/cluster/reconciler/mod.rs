@@ -347,6 +347,10 @@ impl Reconciler {
         &self.tags
     }
 
+    pub fn is_gossip_connected(&self) -> bool {
+        self.gossip_connected
+    }
+
     /// The last membership; `None` until gossip has answered.
     pub fn members(&self) -> Option<&[Member]> {
         self.members.as_deref()
@@ -412,6 +416,9 @@ impl Reconciler {
 
     /// Records the missing members, and queues the joins that are due because of them, a new membership or a timer.
     fn join(&mut self) {
+        if self.host.has_left {
+            return self.joins.restart();
+        }
         if !self.gossip_connected {
             return;
         }

@@ -132,6 +132,10 @@ impl Reconciler {
     /// Marks this node as settled when it has had its address for long enough. A settled node keeps its address in a
     /// conflict.
     pub(super) fn settle(&mut self) {
+        if self.host.has_left {
+            return;
+        }
+
         let settled = if self.roster.original().is_some() {
             // This node is a copy of another one, and the other one keeps the address.
             false

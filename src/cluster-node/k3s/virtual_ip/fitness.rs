@@ -24,7 +24,7 @@ pub(super) async fn publish(paths: Paths, sender: watch::Sender<Fitness>) {
     loop {
         let is_kubelet_up = matches!(timeout(KUBELET_TIMEOUT, kubelet_is_healthy()).await, Ok(Ok(true)));
         sender.send_replace(match Document::read(&paths).ok().flatten() {
-            Some(report) if report.expelled_by.is_some() => Fitness::Leaving,
+            Some(report) if report.expelled_by.is_some() || report.left.is_some() => Fitness::Leaving,
             Some(report) if is_isolated(&report) => Fitness::Isolated,
             None => Fitness::Isolated,
             _ if is_kubelet_up && has_service_lb(&paths) => Fitness::Healthy,

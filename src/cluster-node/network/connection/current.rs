@@ -20,6 +20,7 @@ use mesh::overlap::Overlap;
 use node::machine::disk_facts;
 use node::rpc::{self, Client};
 use node::start_failure::{Step, gossip_obstacle};
+use node::state::left;
 use node::state::serf_config::Gossip;
 use node::{Failure, Paths, lock, runtime};
 
@@ -30,6 +31,9 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 pub fn current_report(paths: &Paths, now: UnixTime) -> Result<Document, Failure> {
     let mut document = read(paths)?;
     document.news.is_agent_stopped = lock::is_free(&paths.agent_lock());
+    if left::has_left(paths) {
+        document.show_as_left(paths);
+    }
     // Saves whether the agent has reported no interface, before `observe` overwrites the mode. `observe` may find the
     // WireGuard interface of another program, which the agent does not use.
     let agent_lacks_interface = document.own.mode == Mode::word(None);

@@ -18,6 +18,9 @@ pub fn findings(document: &Document, is_bootstrap: bool, uptime: Time) -> Vec<Fi
     let has_interface = mode != Mode::word(None);
 
     let mut all = Vec::new();
+    if let Some(remedy) = &document.left {
+        all.push(Finding::error(Kind::Membership, "left", "this node has left the cluster", remedy));
+    }
     if let Some(why) = document.news.stale(uptime) {
         all.push(error("stale", why));
     }
@@ -35,7 +38,7 @@ pub fn findings(document: &Document, is_bootstrap: bool, uptime: Time) -> Vec<Fi
     }
 
     // The other nodes refuse a node that is no member, so its findings about them would be false.
-    if document.membership.standing == Standing::Member && document.expelled_by.is_none() {
+    if is_in_cluster(document) {
         let hidden = document.overlap.as_ref().map(|clash| clash.hides.as_slice()).unwrap_or_default();
         let is_caused_by_overlap =
             |it: &Finding| it.kind == Kind::Tunnel && it.peers.iter().all(|peer| hidden.contains(peer));
@@ -48,6 +51,10 @@ pub fn findings(document: &Document, is_bootstrap: bool, uptime: Time) -> Vec<Fi
     all.extend(drops.map(|message| Finding::from_message(Severity::Warning, Kind::Firewall, "host", message)));
     all.extend(document.firewall.iter().flat_map(of_firewall));
     all
+}
+
+fn is_in_cluster(document: &Document) -> bool {
+    document.membership.standing == Standing::Member && document.expelled_by.is_none() && document.left.is_none()
 }
 
 /// The findings about the firewall: ports or a mesh that are open although they should be closed, and mistakes in
@@ -117,10 +124,9 @@ pub fn notes(document: &Document, uptime: Time) -> Vec<(&'static str, String)> {
     notes.extend(document.peers.iter().filter_map(crate::probe::path_mtu::note).map(|note| ("mtu", note)));
     notes.extend(document.overlap.iter().map(|clash| ("overlap", clash.to_string())));
 
-    let is_member = document.membership.standing == Standing::Member && document.expelled_by.is_none();
     // The count includes this node.
     let is_alone = document.gossip.get(Status::Alive.word()).is_none_or(|alive| *alive < 2);
-    if is_member && is_alone {
+    if is_in_cluster(document) && is_alone {
         notes.push(("alone", search(document, uptime)));
     }
     notes

@@ -28,6 +28,7 @@ use mesh::endpoints::{SESSION_TIMEOUT, has_live_session};
 use mesh::overlap::Overlap;
 use mesh::peers::{Observed, ObservedPeer};
 use mesh::record::{self, Tags};
+use node::state::left;
 use node::{Paths, files};
 pub use peer::{Own, Peer};
 use staleness::Freshness;
@@ -76,6 +77,9 @@ pub struct Document {
     /// The node that expelled this one from the cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expelled_by: Option<String>,
+    /// If this node has left the cluster: how it returns.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub left: Option<String>,
     /// The state of this node's membership and key. Its problems are also in `findings`.
     #[serde(default)]
     pub membership: membership::Status,
@@ -205,8 +209,20 @@ impl Document {
             system: None,
             upgrade: Vec::new(),
             firewall: None,
+            left: None,
             expelled_by: local.expelled.of(&record.node_id).map(|one| one.by.clone()),
         }
+    }
+
+    /// Drops what this node knew of the cluster before it left.
+    pub fn show_as_left(&mut self, paths: &Paths) {
+        self.left = Some(left::remedy(paths));
+        self.gossip.clear();
+        self.peers.clear();
+        self.missing.clear();
+        self.reasons.clear();
+        self.findings = Findings::default();
+        self.news = Freshness::default();
     }
 
     /// Adds the state of the device, at the time `now`. Without a device no tunnel is connected.

@@ -10,7 +10,7 @@ use base64::engine::general_purpose::STANDARD;
 use log::{info, warn};
 use zeroize::Zeroizing;
 
-use super::{expelled, membership_file, node_restore, seeds, serf_config};
+use super::{expelled, left, membership_file, node_restore, seeds, serf_config};
 use crate::files::{self, Location};
 use crate::{Failure, Paths, failure};
 use cluster::membership::{Configured, Secret, Stored};
@@ -185,6 +185,7 @@ pub fn ensure(paths: &Paths, config: &Config, made_of: Option<String>) -> Result
         }
         (_, None, None) => {
             membership_file::start_over(paths, &key)?;
+            left::end(paths).map_err(|error| failure::unwritable(&path, &error))?;
             write(&path, &key)?;
             info!("made {shown} from the configured key: gossip keeps it from now on");
         }

@@ -7,6 +7,7 @@ use std::path::Path;
 use log::warn;
 use zeroize::Zeroizing;
 
+use super::left;
 use crate::files::{self, Location};
 use crate::{Failure, Paths, failure};
 use base::Context;
@@ -56,6 +57,7 @@ pub fn set_aside(paths: &Paths, stored: &Stored) -> Result<(), Failure> {
         remove(&paths.expelled()).map_err(|error| failure::unwritable(&paths.expelled(), &error))?;
     }
     remove(&paths.joined()).map_err(|error| failure::unwritable(&paths.joined(), &error))?;
+    left::end(paths).map_err(|error| failure::unwritable(&path, &error))?;
     let moved = if stored.has_peers() || !previous.exists() { fs::rename(&path, &previous) } else { remove(&path) };
     moved.map_err(|error| failure::unwritable(&path, &error))
 }

@@ -13,6 +13,7 @@ pub mod host_address;
 pub mod hosts;
 pub mod k3s_ranges;
 pub mod keyring;
+pub mod left;
 pub mod local_node;
 pub mod membership_file;
 pub mod node_restore;

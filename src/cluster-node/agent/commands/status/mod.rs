@@ -69,6 +69,9 @@ pub fn show(host: &Host, view: View, json: bool) -> Result<(), Failure> {
     if let Some(why) = document.news.stale(uptime) {
         warn!("the membership is old: {why}");
     }
+    if let (View::Peers, Some(remedy)) = (view, &document.left) {
+        warn!("this node has left the cluster; {remedy}");
+    }
     print_text(&match view {
         View::Peers => peers(&document, now),
         View::Status => host.paths.advice(&status(&document, now, uptime)),
