@@ -65,6 +65,8 @@ fn gossip_bind(config: &Config, announced: IpAddr) -> IpAddr {
 /// Stores `moved`, the node's record with a new mesh address, and updates the files that contain the address. Fails if
 /// the record cannot be stored: after a restart the node would return to the address that it lost.
 pub(super) fn relocate(paths: &Paths, node: &mut Node, moved: OwnRecord) -> Result<(), Failure> {
+    // An earlier write must not undo this one, and the next reconciler reads its state from the disk.
+    files::writer::flush();
     node.set_own(moved);
     node.store(paths).map_err(|error| relocation_failure(paths, &error.to_string()))?;
     warn!(
@@ -87,20 +89,9 @@ pub(super) fn relocation_failure(paths: &Paths, cause: &str) -> Failure {
     ))
 }
 
-/// Writes address.json. A failure is only logged.
-pub(crate) fn store_record(paths: &Paths, node: &Node) {
-    if let Err(error) = node.store(paths) {
-        let path = paths.address_json();
-        warn!(
-            "unable to keep the record's generation in {}: {error}; the next one is taken from the clock",
-            path.display()
-        );
-    }
-}
-
 /// Updates address.json and serf.json after a change of the node's record.
 pub(super) fn announce(paths: &Paths, node: &Node, present: &Config) {
-    store_record(paths, node);
+    node.queue_store(paths);
     // If gossip restarts, it must not announce the old record.
     if let Err(failure) = write_serf_json(paths, node, present) {
         warn!("{}", failure.text);

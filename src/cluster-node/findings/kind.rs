@@ -39,7 +39,7 @@ kinds! {
     NewGuest = "new_guest",
     /// A boot had no shutdown before it.
     Crash = "crash",
-    /// A file system takes no writes.
+    /// A file system takes no writes, or is slow.
     Storage = "storage",
     /// A file system is nearly out of space or of inodes.
     DiskFull = "disk_full",

@@ -2,14 +2,14 @@
 
 use std::io::{self, ErrorKind, IoSlice, Write};
 use std::net::SocketAddr;
-use std::path::Path;
 use std::time::{Duration, Instant};
 
+use crate::address;
 use crate::event_loop::{Connection, EventLoop, LeaveOn, Reloaded, map_for_socket, now};
 use crate::logger::timestamp;
+use crate::saver::Saved;
 use crate::signals::Signal;
 use crate::sockets::Stream;
-use crate::{address, files};
 use base::logging::reason;
 use gossip::node::{Action, ConnectionId, Event};
 use gossip::rpc::Level;
@@ -21,12 +21,6 @@ const GRACEFUL_LEAVE_TIMEOUT: Duration = Duration::from_secs(3);
 const COUNTER_SECTIONS: [&str; 2] = ["runtime", "serf"];
 /// How long clients have to read their pending output when the program exits.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// Replaces the keyring file or the tags file. Does nothing if that file is not configured.
-fn save(path: Option<&Path>, text: &str) -> Result<(), String> {
-    let Some(path) = path else { return Ok(()) };
-    files::replace(path, text.as_bytes(), 0o600, ".new").map_err(|error| reason(&error))
-}
 
 impl EventLoop {
     /// Writes a line to the log and to the clients' monitors.
@@ -58,30 +52,30 @@ impl EventLoop {
                 self.resources.scripts.enqueue(&self.resources.own, &event);
                 self.report_script_results();
             }
-            Action::Snapshot(record) => {
-                if let Some(snapshot) = &mut self.resources.snapshot
-                    && let Err(error) = snapshot.apply(&record)
-                {
-                    self.log(Level::Err, &format!("agent: unable to write the snapshot: {}", reason(&error)));
-                }
-            }
-            Action::Keyring { key, keys } => {
-                let text = files::keyring(&keys);
-                let why = save(self.resources.keyring_file.as_deref(), &text).err();
-                self.deliver(Event::KeysSaved { key, why });
-            }
-            Action::Tags(tags) => {
-                let why = save(self.resources.tags_file.as_deref(), &files::tags_text(&tags)).err();
-                if why.is_none() {
-                    self.resources.own.tags = tags;
-                }
-                self.deliver(Event::TagsSaved { why });
-            }
+            Action::Snapshot(record) => self.resources.saver.save_snapshot(record),
+            Action::Keyring { key, keys } => self.resources.saver.save_keys(key, &keys),
+            Action::Tags(tags) if self.resources.has_tags_file => self.resources.saver.save_tags(tags),
+            // Without a file, a change of the tags must not wait behind a write of the keyring.
+            Action::Tags(tags) => self.report_write(Saved::Tags(tags, None)),
             Action::Log(level, text) => self.log(level, &text),
             Action::Exit { success } => {
                 let code = if success { 0 } else { 1 };
                 self.end.get_or_insert((now() + FLUSH_TIMEOUT, code));
             }
+        }
+    }
+
+    /// Passes the result of a write to the node.
+    pub(super) fn report_write(&mut self, saved: Saved) {
+        match saved {
+            Saved::Keys(key, why) => self.deliver(Event::KeysSaved { key, why }),
+            Saved::Tags(tags, why) => {
+                if why.is_none() {
+                    self.resources.own.tags = tags;
+                }
+                self.deliver(Event::TagsSaved { why });
+            }
+            Saved::SnapshotFailed(why) => self.log(Level::Err, &format!("agent: unable to write the snapshot: {why}")),
         }
     }
 

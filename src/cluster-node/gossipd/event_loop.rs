@@ -4,15 +4,14 @@ use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr, TcpListener, UdpSocket};
 use std::os::fd::AsRawFd;
-use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use crate::event_handlers::{LocalNode, Scripts};
-use crate::files::Snapshot;
 use crate::kernel_rng::KernelRng;
 use crate::logger::Logger;
 use crate::resolver::Resolver;
+use crate::saver::Saver;
 use crate::signals::Signals;
 use crate::sockets::{Datagram, RpcListener, Stream, next_unreachable, receive};
 use base::Time;
@@ -84,9 +83,8 @@ pub struct Resources {
     pub clients: Vec<RpcListener>,
     pub signals: Signals,
     pub resolver: Resolver,
-    pub snapshot: Option<Snapshot>,
-    pub keyring_file: Option<PathBuf>,
-    pub tags_file: Option<PathBuf>,
+    pub saver: Saver,
+    pub has_tags_file: bool,
     pub leaves: LeaveOn,
     /// Reads the configuration again.
     pub reload: Box<dyn Fn() -> base::Result<Reloaded>>,
@@ -124,6 +122,7 @@ pub struct EventLoop {
 struct Watched {
     signals: usize,
     resolver: usize,
+    saver: usize,
     udp: usize,
     broadcast: Option<usize>,
     tcp: Option<usize>,
@@ -150,6 +149,12 @@ impl EventLoop {
 
     /// Runs until the node exits, and returns the exit status.
     pub fn run(&mut self) -> ExitCode {
+        let code = self.serve();
+        self.resources.saver.flush();
+        code
+    }
+
+    fn serve(&mut self) -> ExitCode {
         loop {
             self.dispatch(Event::Tick);
             // A client whose output was written may have sent further requests.
@@ -269,7 +274,7 @@ impl EventLoop {
             self.accept_paused_until = None;
         }
 
-        let Resources { node, signals, resolver, udp, broadcast, tcp, clients, scripts, .. } = &self.resources;
+        let Resources { node, signals, resolver, saver, udp, broadcast, tcp, clients, scripts, .. } = &self.resources;
         let wait = &mut self.wait;
         wait.clear();
         let accepting = self.accept_paused_until.is_none();
@@ -280,6 +285,7 @@ impl EventLoop {
         let mut watched = Watched {
             signals: watch_input(signals.fd()),
             resolver: watch_input(resolver.fd()),
+            saver: watch_input(saver.fd()),
             udp: watch_input(udp.as_raw_fd()),
             broadcast: broadcast.as_ref().map(|socket| watch_input(socket.as_raw_fd())),
             tcp: if accepting { Some(watch_input(tcp.as_raw_fd())) } else { None },
@@ -340,6 +346,12 @@ impl EventLoop {
             for (id, found) in self.resources.resolver.take() {
                 self.dispatch(Event::Resolved { lookup: id, found });
             }
+        }
+        if is_ready(&self.wait, watched.saver) {
+            for saved in self.resources.saver.take() {
+                self.report_write(saved);
+            }
+            self.perform_actions();
         }
         if watched.scripts.iter().any(|index| is_ready(&self.wait, *index)) {
             self.advance_scripts();

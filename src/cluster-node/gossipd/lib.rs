@@ -2,8 +2,8 @@
 //!
 //! [`gossip::node`] makes all decisions of the protocol, and this crate does its I/O. [`run`] parses the settings,
 //! opens the sockets and files, and starts `event_loop`. That loop passes packets, connections, signals and timeouts to
-//! the node, and `actions` performs what the node returns. Name lookups (`resolver`) and scripts (`event_handlers`) run
-//! outside the loop, because a delayed ack would make other nodes suspect this one.
+//! the node, and `actions` performs what the node returns. Name lookups (`resolver`), writes (`saver`) and scripts
+//! (`event_handlers`) run outside the loop, because a delayed ack would make other nodes suspect this one.
 #![forbid(unsafe_code)]
 
 mod actions;
@@ -16,6 +16,7 @@ mod logger;
 mod manual;
 mod options;
 mod resolver;
+mod saver;
 mod settings;
 mod signals;
 mod sockets;
@@ -44,6 +45,7 @@ use kernel_rng::KernelRng;
 use logger::Logger;
 use options::{Invocation, OptionsError};
 use resolver::Resolver;
+use saver::{Files, Saver};
 use settings::Settings;
 use signals::Signals;
 use sockets::RpcListener;
@@ -164,6 +166,9 @@ fn start(settings: Settings, arguments: Vec<OsString>) -> Result<EventLoop, Fail
         .map_err(|refusal| config_error(format!("unable to start: {refusal}")))?;
     let resolver = Resolver::new().map_err(|error| system_error(format!("unable to start: {}", reason(&error))))?;
 
+    let files = Files { keyring: settings.keyring_file.clone(), tags: settings.tags_file.clone(), snapshot };
+    let saver = Saver::new(files).map_err(|error| system_error(format!("unable to start: {}", reason(&error))))?;
+
     let mut lines = vec![
         logger.write(Level::Info, "agent: Serf agent starting"),
         logger.write(Level::Info, &format!("agent: {name} {advertised}, RPC {}", settings.rpc_addr)),
@@ -191,9 +196,8 @@ fn start(settings: Settings, arguments: Vec<OsString>) -> Result<EventLoop, Fail
         clients,
         signals,
         resolver,
-        snapshot,
-        keyring_file: settings.keyring_file,
-        tags_file: settings.tags_file,
+        saver,
+        has_tags_file,
         leaves,
         reload: Box::new(move || reloaded(&arguments, has_tags_file)),
     }))

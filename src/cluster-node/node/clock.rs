@@ -124,7 +124,9 @@ pub fn step(to_ms: u64) -> io::Result<()> {
 /// ahead, the next boot would set the clock forward to it.
 pub fn record_step(paths: &Paths, source: Source) {
     LastStep::write(paths, source, Duration::ZERO);
-    TimeStore::new(paths).write();
+    if let Err(message) = store_time(paths) {
+        warn!("{message}");
+    }
 }
 
 /// Records that no time server keeps the clock right any more.
@@ -170,13 +172,12 @@ pub struct TimeStore {
     due: Option<Instant>,
     /// What the clock showed at the last write.
     written_at: UnixTime,
-    warned: bool,
 }
 
 impl TimeStore {
     /// Creates a store that has not written yet.
     pub fn new(paths: &Paths) -> TimeStore {
-        TimeStore { paths: paths.clone(), due: None, written_at: UnixTime::EPOCH, warned: false }
+        TimeStore { paths: paths.clone(), due: None, written_at: UnixTime::EPOCH }
     }
 
     /// Writes the time if the last write is at least `STORE_INTERVAL` ago, or if the clock was set back: the next boot
@@ -195,26 +196,28 @@ impl TimeStore {
         }
     }
 
-    /// Writes the present time, unless the clock is implausible. Only the first failure is logged.
     fn write(&mut self) {
-        let path = self.paths.clock();
-        let now = unix_time();
-        self.written_at = now;
-        let now = LastStep::read(&self.paths).map_or(now, |step| step.time_to_store(now));
-        if check_plausible(now, built()).is_err() {
-            return;
-        }
-
-        if let Err(error) = files::replace(&path, &text(now), false, Location::State)
-            && !self.warned
-        {
-            self.warned = true;
-            warn!(
-                "unable to store the time in {}: {error}; a host without a hardware clock starts with an earlier time",
-                path.display()
-            );
-        }
+        self.written_at = unix_time();
+        let paths = self.paths.clone();
+        files::writer::write(paths.clock(), move || store_time(&paths));
     }
+}
+
+/// Writes the present time, unless the clock is implausible. The error is a line for the log.
+fn store_time(paths: &Paths) -> Result<(), String> {
+    let path = paths.clock();
+    let now = unix_time();
+    let now = LastStep::read(paths).map_or(now, |step| step.time_to_store(now));
+    if check_plausible(now, built()).is_err() {
+        return Ok(());
+    }
+
+    files::replace(&path, &text(now), false, Location::State).map_err(|error| {
+        format!(
+            "unable to store the time in {}: {error}; a host without a hardware clock starts with an earlier time",
+            path.display()
+        )
+    })
 }
 
 /// Sets the host's clock forward to the stored time or to the build time of this program, whichever is later. Never

@@ -9,6 +9,7 @@ use base64::engine::general_purpose::STANDARD;
 use crate::cluster::Cluster;
 use crate::namespaces::{Node, no_wireguard};
 use crate::running_node::Process;
+use crate::slow_disk::no_strace;
 use kit::need;
 use kit::{EVENTUALLY, wait_until};
 
@@ -73,10 +74,6 @@ fn an_expulsion_holds_if_its_statement_is_damaged_on_all_nodes() {
 /// A key that the agent derived from its memory would repeat after a virtual machine is reverted to a snapshot.
 #[test]
 fn a_new_key_comes_from_the_kernel_when_it_is_needed() {
-    let no_strace = || match Command::new("strace").arg("-V").output() {
-        Ok(_) => None,
-        Err(_) => Some("no strace".to_owned()),
-    };
     need!(no_wireguard().or_else(no_strace));
 
     let cluster = Cluster::new(1);

@@ -52,6 +52,7 @@ mod router;
 mod running_node;
 mod seen;
 mod shared_config;
+mod slow_disk;
 mod slow_links;
 mod stream;
 mod trial;

@@ -26,6 +26,7 @@ use cluster::summary::{self, MAX_DATAGRAM_BYTES, Nonce, PORT};
 use config::Config;
 use health::{Depth, Survey, addresses};
 use mesh::Keyring;
+use node::files::writer;
 use node::state::alert_urls;
 use node::state::stored::{ALERT_STATUS, ALERTS};
 use node::{Host, Paths, clock};
@@ -91,7 +92,6 @@ impl Task {
             jobs: JoinSet::new(),
             smart: smart::Monitor::default(),
             status: ALERT_STATUS.intact(paths).unwrap_or_default(),
-            is_unsaved: false,
             next_test: Time::ZERO,
         };
 
@@ -121,8 +121,6 @@ struct Performer {
     jobs: JoinSet<Event>,
     smart: smart::Monitor,
     status: Status,
-    /// Whether the last write of the stored alerts has failed. Only the first failure in a row is logged.
-    is_unsaved: bool,
     /// The earliest time at which a failed test post is repeated.
     next_test: Time,
 }
@@ -205,18 +203,12 @@ impl Performer {
                 let request = Request { url: urls.heartbeat, text: None };
                 self.jobs.spawn_blocking(move || Event::HeartbeatSent(delivery::send_in_child(&paths, &request)));
             }
-            Action::Store(stored) => {
-                let written = ALERTS.write(&paths, &stored);
-                if let Err(error) = &written
-                    && !self.is_unsaved
-                {
-                    warn!(
-                        "unable to write {}: {error}; alerts may be repeated after a restart",
-                        ALERTS.path(&paths).display()
-                    );
-                }
-                self.is_unsaved = written.is_err();
-            }
+            Action::Store(stored) => writer::write(ALERTS.path(&paths), move || {
+                ALERTS.write(&paths, &stored).map_err(|error| {
+                    let path = ALERTS.path(&paths);
+                    format!("unable to write {}: {error}; alerts may be repeated after a restart", path.display())
+                })
+            }),
         }
     }
 

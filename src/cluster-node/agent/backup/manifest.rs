@@ -28,7 +28,7 @@ const REGISTRIES: (&str, &str) = ("/etc/rancher/k3s/registries.yaml", "registrie
 const KEYS: [&str; 2] = ["cluster.auth_key", "discovery.encrypt_key"];
 
 pub(super) fn gossip_key(paths: &Paths) -> Option<Zeroizing<Vec<u8>>> {
-    let keyring = keyring::read(&paths.keyring()).ok()??;
+    let keyring = keyring::in_use(paths).ok()??;
     let primary = keyring.keys().next()?;
     Some(Zeroizing::new(primary.to_vec()))
 }

@@ -92,7 +92,7 @@ fn set_muted(host: &Host, id: &str, should_mute: bool) -> Result<(), Failure> {
     }
 
     let own_address = current::read(paths)?.own.address;
-    let keyring = keyring::read(&paths.keyring())?.unwrap_or_default();
+    let keyring = keyring::in_use(paths)?.unwrap_or_default();
     let datagram = Message::Mute(id.to_owned(), should_mute).datagrams(&keyring, own_address, own_address).concat();
     let deadline = Instant::now() + MUTE_TIMEOUT;
     while is_muted() != should_mute {

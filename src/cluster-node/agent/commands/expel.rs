@@ -393,6 +393,7 @@ mod tests {
             reach: Reach::Current,
             older: false,
             unsaved: None,
+            is_storing: false,
         });
         let left = vec!["node4".to_owned(), "node6".to_owned()];
         let done = LeftResult { left, node_ids: vec![id(4), id(6)], ..LeftResult::default() };

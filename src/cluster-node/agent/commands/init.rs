@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use log::{info, warn};
 use zeroize::Zeroizing;
 
-use crate::own_record::{store_record, write_serf_json};
+use crate::own_record::write_serf_json;
 use cluster::membership::Configured;
 use config::environment::{self, Change, misspelt};
 use config::{Config, Platform, inherited};
@@ -71,7 +71,8 @@ pub fn init(host: &Host) -> Result<(), Failure> {
     node.follow_configured();
     store_configuration(paths, &node.config, &changes, file.is_partial);
     // A failure, for example on a full disk, is only logged: the identity is already stored.
-    store_record(paths, &node);
+    node.queue_store(paths);
+    files::writer::flush();
 
     await_address(&node);
     write_serf_json(paths, &node, &node.config)?;

@@ -16,6 +16,7 @@ use cluster::reconciler::{Action, Event, Host};
 use config::Config;
 use network::probe::peer_clocks;
 use network::wg::{self, Changes, Mode, Settings};
+use node::files::writer;
 use node::state::{host_address, left, seeds, stored};
 use node::{Node, clock, underlay};
 
@@ -30,7 +31,7 @@ impl Agent<'_> {
 
     fn read_keys(&mut self) {
         let keyring = self.keys.read();
-        let expelled = self.expelled.read();
+        let expelled = if writer::is_pending(&self.paths.expelled()) { None } else { self.expelled.read() };
         self.handle(Event::Keys { keyring, expelled });
         if self.membership.was_reset() {
             self.handle(Event::Membership(machine::Event::Reset));
@@ -58,13 +59,18 @@ impl Agent<'_> {
             Action::Log(notice) => log!(if notice.is_warning() { Level::Warn } else { Level::Info }, "{notice}"),
             Action::ReadKeys => self.read_keys(),
             Action::Membership(action) => {
+                if matches!(action, machine::Action::Reply(..)) {
+                    self.publish_unsaved();
+                }
                 if let Some(answer) = self.membership.perform(action) {
                     self.handle(Event::Membership(answer));
                 }
             }
             Action::InspectHost => self.handle(Event::Host(self.inspect_host())),
             Action::ReadSeeds => {
-                self.handle(Event::Seeds(seeds::read(self.paths)));
+                if !writer::is_pending(&self.paths.seeds()) {
+                    self.handle(Event::Seeds(seeds::read(self.paths)));
+                }
                 self.handle(Event::Joined(seeds::joined(self.paths)));
             }
             Action::StoreSightings => self.store_sightings(),
@@ -167,26 +173,26 @@ impl Agent<'_> {
         }
     }
 
-    pub(super) fn store_sightings(&mut self) {
-        let written = stored::LAST_SEEN.write(self.paths, self.reconciler.sightings());
-        if let Err(error) = &written
-            && !self.outputs.sightings_unsaved
-        {
-            warn!("unable to store when the members were last seen: {error}; a restart loses those times");
-        }
-        self.outputs.sightings_unsaved = written.is_err();
+    pub(super) fn store_sightings(&self) {
+        let paths = self.paths.clone();
+        let sightings = self.reconciler.sightings().clone();
+        writer::write(paths.last_seen(), move || {
+            stored::LAST_SEEN.write(&paths, &sightings).map_err(|error| {
+                format!("unable to store when the members were last seen: {error}; a restart loses those times")
+            })
+        });
     }
 
     fn store_seeds(&mut self, addresses: Vec<String>) {
-        match seeds::write(self.paths, &addresses) {
-            Ok(()) => self.handle(Event::Seeds(addresses)),
-            Err(error) => self.log_once(
-                Level::Warn,
+        self.handle(Event::Seeds(addresses.clone()));
+        let paths = self.paths.clone();
+        writer::write(paths.seeds(), move || {
+            seeds::write(&paths, &addresses).map_err(|error| {
                 format!(
                     "unable to store the addresses of the other nodes: {error}; after a restart only NODE_JOIN is asked"
-                ),
-            ),
-        }
+                )
+            })
+        });
     }
 
     /// Repairs and reads the device. Then does the periodic work that requires an interface with this node's mesh

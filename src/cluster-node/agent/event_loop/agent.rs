@@ -22,7 +22,6 @@ use network::firewall::GuestTable;
 use network::probe::path_mtu;
 use network::probe::udp_server::UdpServer;
 use network::wg::{Changes, Settings};
-use node::state::hosts::HostsFile;
 use node::state::{advertised_name, expelled, keyring, serf_config};
 use node::{Host, Node, Paths, clock};
 
@@ -151,7 +150,6 @@ pub(crate) enum End {
 /// The last value of each output, so that each change is written once.
 #[derive(Default)]
 pub(super) struct Outputs {
-    pub names: HostsFile,
     /// Whether the names in `/etc/hosts` are those of the last membership.
     pub hosts_are_current: bool,
     /// An address or route of this host that overlaps the mesh.
@@ -165,8 +163,6 @@ pub(super) struct Outputs {
     pub copy_proven_at: Option<Time>,
     pub restores: k3s::etcd::Follower,
     pub lan: LanWatch,
-    /// Whether the last write of `last-seen.json` has failed.
-    pub sightings_unsaved: bool,
     /// The last message of `log_once`.
     pub last_message: String,
     /// The last status text sent to the supervisor.

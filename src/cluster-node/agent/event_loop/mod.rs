@@ -26,7 +26,7 @@ use findings::advice::Supervisor;
 use network::report::Document;
 use network::wg::{self, Changes, Settings};
 use node::files::watch::FileWatch;
-use node::files::{Location, create_parent};
+use node::files::{Location, create_parent, writer};
 use node::state::{boots, left, stored};
 use node::{Failure, Node, Paths, clock, lock, runtime, supervisor};
 
@@ -48,6 +48,7 @@ pub fn start(paths: &Paths) -> Result<(), Failure> {
     boots::start(paths);
     let ended = serve(paths, node);
     outputs::store_failed_jobs(paths);
+    writer::flush();
     boots::stop(paths);
     ended
 }

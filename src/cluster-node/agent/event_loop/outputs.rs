@@ -14,8 +14,9 @@ use mesh::keyring::Fingerprint;
 use mesh::overlap::Overlap;
 use network::report::Document;
 use network::wg::{self, Mode};
-use node::files::{self, Location};
-use node::state::left;
+use node::files::{self, Location, writer};
+use node::state::stored::FAILED_JOBS;
+use node::state::{hosts, keyring, left, thefts};
 use node::{Paths, clock, notify};
 
 /// Minimum interval between probes of the hosts that contact this node with another key.
@@ -32,6 +33,7 @@ impl Agent<'_> {
             self.outputs.last_message.clear();
             info!("{} is up, and its peers are up to date", self.interface);
         }
+        self.publish_unsaved();
         if left::has_left(self.paths) {
             return self.stay_out();
         }
@@ -55,6 +57,7 @@ impl Agent<'_> {
         self.follow_restores(&mut draft.document);
         draft.document.findings.extend(self.unresolved_name());
         draft.document.findings.extend(self.waiting_settings());
+        draft.document.findings.extend(writer::finding());
         self.follow_lan_address();
         self.probe_tunnels(&mut draft.document).await;
 
@@ -67,10 +70,18 @@ impl Agent<'_> {
         }
     }
 
+    /// Gives the other tasks and the commands what the disk does not have yet.
+    pub(super) fn publish_unsaved(&self) {
+        let membership = self.reconciler.membership();
+        // If `/run` takes no writes, the failure to write the report is logged.
+        drop(keyring::set_unsaved(self.paths, membership.unsaved_key()));
+        drop(thefts::publish(self.paths, membership.thefts()));
+    }
+
     /// The outputs of a node that has left. Its gossip starts with the node, and so has to leave again.
     fn stay_out(&mut self) {
         self.outputs.hosts_are_current = false;
-        self.outputs.names.clear(self.paths);
+        hosts::queue_clearing(self.paths);
 
         let (local, roster) = (self.reconciler.local(), self.reconciler.roster());
         let mut document = Document::new(local, self.node.ula(), self.interface, &[], roster, &[]);
@@ -95,12 +106,12 @@ impl Agent<'_> {
         if self.node.config.networking.hosts == Some(false) {
             if !self.outputs.hosts_are_current {
                 self.outputs.hosts_are_current = true;
-                self.outputs.names.clear(self.paths);
+                hosts::queue_clearing(self.paths);
             }
         } else if has_interface && let Some(members) = self.reconciler.members() {
             if !self.outputs.hosts_are_current {
                 self.outputs.hosts_are_current = true;
-                self.outputs.names.update(self.paths, self.reconciler.local(), self.reconciler.roster(), members);
+                hosts::update(self.paths, self.reconciler.local(), self.reconciler.roster(), members);
             }
         } else {
             self.outputs.hosts_are_current = false;
@@ -128,7 +139,8 @@ impl Agent<'_> {
 
     /// When the loop has to wake: for the reconciler, or for a report that changes by itself.
     pub(super) fn deadline(&self) -> Time {
-        let deadline = self.reconciler.deadline();
+        let slow_at = writer::time_until_slow().map_or(Time::MAX, |left| clock::clocks().boot() + left);
+        let deadline = self.reconciler.deadline().min(slow_at);
         match self.outputs.copy_proven_at {
             Some(at) if clock::uptime() < at => deadline.min(at),
             _ => deadline,
@@ -258,7 +270,19 @@ impl Agent<'_> {
 /// Stores which jobs have failed, for the next boot. A failed write is ignored, because a disk that takes no writes is
 /// reported separately.
 pub(super) fn store_failed_jobs(paths: &Paths) {
-    if let Some(status) = node::supervisor::status() {
-        drop(node::state::stored::FAILED_JOBS.update(paths, |jobs| jobs.update(&status.units)));
+    let Some(status) = node::supervisor::status() else { return };
+    // Most reports change nothing, and need no thread.
+    if let Ok(stored) = FAILED_JOBS.read(paths).map(Option::unwrap_or_default) {
+        let mut updated = stored.clone();
+        updated.update(&status.units);
+        if updated == stored && !writer::is_pending(&FAILED_JOBS.path(paths)) {
+            return;
+        }
     }
+
+    let paths = paths.clone();
+    writer::write(FAILED_JOBS.path(&paths), move || {
+        drop(FAILED_JOBS.update(&paths, |jobs| jobs.update(&status.units)));
+        Ok(())
+    });
 }

@@ -10,7 +10,8 @@ mod unsigned_keys;
 use std::sync::Arc;
 
 use log::{log, warn};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::timeout;
 
 use crate::gossip_client::{self, Own};
 use base::Context;
@@ -20,6 +21,7 @@ pub(super) use direct::resolve;
 use mailbox::Mailbox;
 use mesh::keyring::Fingerprint;
 use mesh::thefts::Thefts;
+use node::files::writer;
 use node::rpc::{Client, Error};
 use node::state::{expelled, membership_file, node_restore, serf_config, stored, thefts};
 use node::{Failure, Node, Paths, random};
@@ -129,7 +131,9 @@ impl Performer {
 
     /// Whether `node-agent init` has set membership.json aside since the last call.
     pub(super) fn was_reset(&mut self) -> bool {
-        let is_gone = self.is_stored && matches!(self.paths.membership().try_exists(), Ok(false));
+        let exists = self.paths.membership().try_exists();
+        self.is_stored |= matches!(exists, Ok(true));
+        let is_gone = self.is_stored && matches!(exists, Ok(false));
         if !is_gone {
             return false;
         }
@@ -150,16 +154,15 @@ impl Performer {
     pub(super) fn perform(&mut self, action: Action) -> Option<Event> {
         match action {
             Action::Log(level, text) => log!(level, "{text}"),
-            Action::Store(stored) => {
-                let written = store(&self.paths, &stored);
-                self.is_stored |= written.is_ok();
-                return Some(Event::Stored(written));
-            }
+            Action::Store(stored) => return Some(self.store(stored)),
             Action::StoreExpelled(all) => {
-                if let Err(error) = expelled::write(&self.paths, &all) {
-                    let path = self.paths.expelled();
-                    warn!("unable to write {}: {error}; membership.json has the same expulsions", path.display());
-                }
+                let paths = self.paths.clone();
+                writer::write(paths.expelled(), move || {
+                    expelled::write(&paths, &all).map_err(|error| {
+                        let path = paths.expelled();
+                        format!("unable to write {}: {error}; membership.json has the same expulsions", path.display())
+                    })
+                });
             }
             Action::Send(ticket, address, bytes) => {
                 self.spawn(move |_| async move { Some(Event::Response(ticket, direct::send(address, &bytes).await)) });
@@ -194,6 +197,23 @@ impl Performer {
         None
     }
 
+    fn store(&mut self, stored: Box<Stored>) -> Event {
+        let (sender, mut result) = oneshot::channel();
+        let paths = self.paths.clone();
+        writer::write(paths.membership(), move || {
+            // The state machine logs a failure.
+            drop(sender.send(store(&paths, &stored)));
+            Ok(())
+        });
+
+        let Ok(written) = result.try_recv() else {
+            self.spawn(|_| async move { result.await.ok().map(Event::Stored) });
+            return Event::StoreDelayed;
+        };
+        self.is_stored |= written.is_ok();
+        Event::Stored(written)
+    }
+
     /// Runs a task, and passes its event to the reconciler.
     fn spawn<F: Future<Output = Option<Event>> + Send + 'static>(&self, task: impl FnOnce(Own) -> F) {
         let task = task(self.own.clone());
@@ -207,15 +227,24 @@ impl Performer {
 }
 
 async fn set_key(own: &Own, step: KeyUse, key: &Secret, keyring: &std::path::Path) -> KeySet {
-    let client = Client::connect(&own.rpc, &own.password).await;
-    let done = async { client?.own_key(step.word(), &key.text()).await };
-    match done.await {
-        Ok(()) => KeySet::Done,
-        // A gossip that supports direct requests refuses to switch keys only if it cannot save the keyring.
-        Err(error @ Error::Rejected(_)) if step == KeyUse::Switch && !error.is_unauthorized() => {
+    // The key is put to use by a request of its own, whose answer does not wait for the disk.
+    let switch = async {
+        let mut client = Client::connect(&own.rpc, &own.password).await?;
+        client.own_key(KeyUse::SwitchUnsaved.word(), &key.text()).await.map(|()| client)
+    };
+    let mut client = match switch.await {
+        Ok(_) if step == KeyUse::SwitchUnsaved => return KeySet::Done,
+        Ok(client) => client,
+        Err(error) => return KeySet::Failed(error.to_string()),
+    };
+
+    match timeout(writer::MAX_WAIT, client.own_key(step.word(), &key.text())).await {
+        Ok(Ok(())) => KeySet::Done,
+        Ok(Err(error @ Error::Rejected(_))) => {
             KeySet::Unsaved(format!("unable to write {}: {error}", keyring.display()))
         }
-        Err(error) => KeySet::Failed(error.to_string()),
+        Ok(Err(error)) => KeySet::Failed(error.to_string()),
+        Err(_) => KeySet::Delayed,
     }
 }
 

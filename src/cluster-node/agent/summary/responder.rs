@@ -101,5 +101,5 @@ async fn respond(paths: Paths, socket: UdpSocket, own: Ipv4Addr, subnet: Subnet,
 /// The nonce of a request that was made with a present key of the cluster.
 fn authenticate(paths: &Paths, from: SocketAddr, own: Ipv4Addr, request: &[u8]) -> Option<Nonce> {
     let SocketAddr::V4(from) = from else { return None };
-    summary::parse_request(&keyring::read(&paths.keyring()).ok()??, from, own, request)
+    summary::parse_request(&keyring::in_use(paths).ok()??, from, own, request)
 }

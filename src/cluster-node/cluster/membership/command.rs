@@ -181,6 +181,9 @@ pub struct NodeProgress {
     pub older: bool,
     /// Why it cannot store the statements or the key.
     pub unsaved: Option<String>,
+    /// Whether the reason is only a write that has not finished.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_storing: bool,
 }
 
 /// The stage of a member in a key change, the most advanced first.

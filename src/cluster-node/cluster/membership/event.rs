@@ -24,8 +24,11 @@ pub enum Event {
     Resolved(String, Vec<SocketAddr>),
     /// A command of the owner. [`Action::Reply`] answers it.
     Command(Ticket, Command),
-    /// The answer to [`Action::Store`], which the caller passes before it asks for the next action.
+    /// The answer to [`Action::Store`]. The caller passes it, or [`Event::StoreDelayed`], before it asks for the next
+    /// action.
     Stored(base::Result<()>),
+    /// The write takes long, and [`Event::Stored`] follows later. Until then the node goes on as after a failed write.
+    StoreDelayed,
     /// The stored state was removed, because the node was given the key of another cluster.
     Reset,
     /// The answer to [`Action::SetKey`].
@@ -88,6 +91,8 @@ pub enum KeySet {
     Done,
     /// Gossip uses the key, but could not save it, for this reason.
     Unsaved(String),
+    /// Gossip uses the key, and is still saving it.
+    Delayed,
     /// Gossip did not answer, for this reason.
     Failed(String),
 }

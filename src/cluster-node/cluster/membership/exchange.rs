@@ -262,6 +262,7 @@ impl Membership {
             direct: self.direct,
             holding: self.is_holding(),
             unsaved: self.unsaved_cause().map(str::to_owned),
+            is_storing: self.is_storing(),
             guests: Some(self.guest_report(to)),
             age_ms: Some(millis(self.age())),
             marks: self.member_marks(),

@@ -340,11 +340,12 @@ impl Membership {
         } else {
             report.and_then(|report| report.unsaved.clone())
         };
+        let is_storing = if is_own { self.is_storing() } else { report.is_some_and(|report| report.is_storing) };
         let older = match seen {
             Some(seen) => !seen.direct,
             None => self.stored.facts.runs_serf(&join.node),
         };
-        NodeProgress { name: join.name.clone(), node_id: join.node.clone(), reach, older, unsaved }
+        NodeProgress { name: join.name.clone(), node_id: join.node.clone(), reach, older, unsaved, is_storing }
     }
 
     /// The progress of the key change on all members.

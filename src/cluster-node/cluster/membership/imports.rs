@@ -69,10 +69,7 @@ impl Membership {
         }
         let Some(file) = &self.imports.file else { return };
         let expelled = self.expelled();
-        if file.ids() != expelled.ids()
-            && self.imports.written.as_ref() != Some(&expelled)
-            && self.storage.failure.is_none()
-        {
+        if file.ids() != expelled.ids() && self.imports.written.as_ref() != Some(&expelled) && !self.storage.lags() {
             self.imports.written = Some(expelled.clone());
             self.actions.push_back(Action::StoreExpelled(expelled));
         }

@@ -51,6 +51,9 @@ pub(super) struct Report {
     pub holding: bool,
     /// Why it cannot store the statements or the key.
     pub unsaved: Option<String>,
+    /// Whether the reason is only a write that has not finished.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_storing: bool,
     /// Its guests; `None` if its version has none.
     pub guests: Option<GuestReport>,
     /// For how long it has had its ledger, in milliseconds; `None` from version 0.1.0.

@@ -10,8 +10,8 @@
 //!
 //! `expel` and `rotate` sign a barrier and a key. A node uses a key only if it was chosen after all barriers that are
 //! valid on that node. After concurrent commands there is no such key, so the first live member generates another. No
-//! later step depends on the node that ran the command. A statement is stored before it is sent, and before gossip
-//! saves its key. A statement names its cluster's first key, and is invalid in any other cluster.
+//! later step depends on the node that ran the command. A statement is stored before gossip saves its key, and
+//! before it is sent unless the disk fails or is slow. A statement names its cluster's first key, and is invalid in any other cluster.
 //!
 //! A node that moves to another cluster must not bring statements or expulsions with it. Two clusters can have the same
 //! first key, so a barrier is valid only if it comes after its author's admission (`verdict`). A node keeps its list of
@@ -183,6 +183,15 @@ struct Storage {
     outdated: bool,
     /// Why the last write failed, and when.
     failure: Option<(String, Time)>,
+    /// Whether a delayed write is running.
+    is_writing: bool,
+}
+
+impl Storage {
+    /// Whether the node goes on although the file may lack statements.
+    fn lags(&self) -> bool {
+        self.is_writing || self.failure.is_some()
+    }
 }
 
 impl Membership {
@@ -202,7 +211,7 @@ impl Membership {
             ledger: Ledger::new(std::mem::take(&mut stored.statements)),
             saved_ring: vec![stored.key.clone()],
             stored,
-            storage: Storage { outdated, failure: None },
+            storage: Storage { outdated, ..Storage::default() },
             direct: true,
             ephemeral,
             absences: Absences::default(),
@@ -287,6 +296,7 @@ impl Membership {
                 self.actions.push_back(Action::Reply(ticket, Box::new(Reply { outcome, progress: self.progress() })));
             }
             Event::Stored(result) => self.written(result),
+            Event::StoreDelayed => self.storage.is_writing = true,
             Event::Reset => self.reset(),
             Event::KeySet(result) => self.key_set(result),
             Event::Broadcast(result) => self.broadcast_ended(result),
@@ -301,7 +311,7 @@ impl Membership {
             // The write comes before all other actions: a statement must be on the disk before any other node receives
             // it, and before gossip saves its key.
             let may_retry = self.storage.failure.as_ref().is_none_or(|(_, at)| now.boot() >= *at + RETRY_INTERVAL);
-            if self.storage.outdated && may_retry {
+            if self.storage.outdated && may_retry && !self.storage.is_writing {
                 self.storage.outdated = false;
                 let statements = self.ledger.entries().map(|(_, entry)| entry.clone()).collect();
                 let mut stored = Box::new(self.stored.clone());
@@ -310,12 +320,13 @@ impl Membership {
             }
 
             match self.actions.pop_front() {
-                // The ledger could not be written, so gossip must not save the key either. Otherwise a restarted node
+                // The ledger is not on the disk, so gossip must not save the key either. Otherwise a restarted node
                 // would have that key without the barriers that say which nodes must not get it.
-                Some(Action::SetKey(KeyUse::Switch, key)) if self.storage.failure.is_some() => {
+                Some(Action::SetKey(KeyUse::Switch, key)) if self.storage.lags() => {
+                    self.rollout.is_setting_unsaved = true;
                     return Some(Action::SetKey(KeyUse::SwitchUnsaved, key));
                 }
-                Some(Action::StoreExpelled(_)) if self.storage.failure.is_some() => self.imports.written = None,
+                Some(Action::StoreExpelled(_)) if self.storage.lags() => self.imports.written = None,
                 Some(action) => return Some(action),
                 None if self.changed || self.due.is_some_and(|due| due <= now.boot()) => self.advance(),
                 None => return None,
@@ -325,7 +336,10 @@ impl Membership {
 
     /// When [`Membership::next`] has to be called at the latest.
     pub fn deadline(&self) -> Option<Time> {
-        let retry_at = self.storage.failure.as_ref().map(|(_, at)| *at + RETRY_INTERVAL);
+        let retry_at = match &self.storage.failure {
+            Some((_, at)) if !self.storage.is_writing => Some(*at + RETRY_INTERVAL),
+            _ => None,
+        };
         self.due.into_iter().chain(retry_at).min()
     }
 
@@ -336,6 +350,11 @@ impl Membership {
     /// The keys of this node's gossip: those of the keyring file, or the last key if that could not be saved.
     pub fn keyring(&self) -> Keyring {
         Keyring::new(self.ring().iter().map(Secret::bytes))
+    }
+
+    /// The key of this node's gossip, if the keyring file lacks it.
+    pub fn unsaved_key(&self) -> Option<&Secret> {
+        self.rollout.unsaved.as_ref()
     }
 
     /// The key in use; `None` while the ledger is damaged.
@@ -436,6 +455,10 @@ impl Membership {
 
     /// Handles the result of [`Action::Store`].
     fn written(&mut self, result: base::Result<()>) {
+        if std::mem::take(&mut self.storage.is_writing) {
+            self.rollout.retry_at = Time::ZERO;
+        }
+
         match (result, self.storage.failure.take()) {
             (Ok(()), None) => {}
             (Ok(()), Some(_)) => self.log(Level::Info, "the state of the cluster is stored again".to_owned()),
@@ -443,7 +466,8 @@ impl Membership {
                 if before.is_none() {
                     self.log(Level::Warn, format!("{cause}; it counts until this node restarts, and is tried again"));
                 }
-                self.storage = Storage { outdated: true, failure: Some((cause.to_string(), self.now.boot())) };
+                self.storage.outdated = true;
+                self.storage.failure = Some((cause.to_string(), self.now.boot()));
             }
         }
     }

@@ -53,8 +53,10 @@ pub(super) struct Rollout {
     pub unsaved_cause: Option<String>,
     /// The key of the request to gossip in flight.
     setting: Option<Secret>,
+    /// Whether that request leaves the keyring file alone.
+    pub is_setting_unsaved: bool,
     /// No further request is made before this time.
-    retry_at: Time,
+    pub retry_at: Time,
     /// Why the last request has failed.
     pub failure: Option<String>,
 }
@@ -101,6 +103,15 @@ impl Membership {
 
     /// Why the statements or the key are not on the disk.
     pub(super) fn unsaved_cause(&self) -> Option<&str> {
+        if self.is_storing() { Some("its disk is slow") } else { self.write_failure() }
+    }
+
+    /// Whether the statements or the key are on their way to the disk, and no write has failed.
+    pub(super) fn is_storing(&self) -> bool {
+        self.write_failure().is_none() && (self.storage.is_writing || self.rollout.unsaved.is_some())
+    }
+
+    fn write_failure(&self) -> Option<&str> {
         if let Some((cause, _)) = &self.storage.failure {
             return Some(cause.as_str());
         }
@@ -305,6 +316,7 @@ impl Membership {
     fn set_key(&mut self, key: &Secret) {
         if self.direct && self.rollout.setting.is_none() && self.poll_deadline(self.rollout.retry_at) {
             self.rollout.setting = Some(key.clone());
+            self.rollout.is_setting_unsaved = false;
             self.actions.push_back(Action::SetKey(KeyUse::Switch, key.clone()));
         }
     }
@@ -313,18 +325,25 @@ impl Membership {
     pub(super) fn key_set(&mut self, result: KeySet) {
         let Some(key) = self.rollout.setting.take() else { return };
         self.rollout.failure = None;
+        let is_saved = match result {
+            KeySet::Done => !self.rollout.is_setting_unsaved,
+            // The file has been renamed, and gossip is syncing its directory.
+            KeySet::Delayed => self.saved_ring == [key.clone()],
+            KeySet::Unsaved(_) | KeySet::Failed(_) => false,
+        };
+
         match result {
             KeySet::Failed(cause) => self.rollout.failure = Some(cause),
-            KeySet::Done if self.storage.failure.is_none() => {
+            _ if is_saved => {
                 self.saved_ring = vec![key];
                 self.rollout.unsaved = None;
                 return self.ring_changed();
             }
-            // Gossip uses the key, but the keyring file or the ledger could not be written.
+            // Gossip uses the key, but the keyring file lacks it.
             answer => {
                 let cause = if let KeySet::Unsaved(cause) = answer { Some(cause) } else { None };
                 if let Some(cause) = &cause
-                    && self.rollout.unsaved.is_none()
+                    && self.write_failure().is_none()
                 {
                     self.log(Level::Warn, format!("{cause}; the key counts until gossip restarts, and is tried again"));
                 }

@@ -51,6 +51,9 @@ pub struct Status {
     pub void_expulsions: Vec<(String, String)>,
     /// Why the statements or the key are not on the disk.
     pub unsaved: Option<String>,
+    /// Whether the reason is only a write that has not finished.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_storing: bool,
     /// Whether no further node or rotation can be recorded.
     pub full: bool,
     /// Whether `membership.json` was damaged, and no member has supplied the lost statements yet.
@@ -204,7 +207,9 @@ impl Status {
             add(&key, &format!("the expelled {names} may know the key in use: waiting for {wait}{alone}"));
         }
 
-        if let Some(cause) = &self.unsaved {
+        if let Some(cause) = &self.unsaved
+            && !self.is_storing
+        {
             add(&message_key::of(cause), &format!("{cause}; repair the disk, and it is tried again"));
         }
         if self.damaged {
@@ -290,6 +295,7 @@ impl Membership {
             disputes,
             void_expulsions: invalid.map(|one| (one.name.clone(), one.by.clone())).collect(),
             unsaved: self.unsaved_cause().map(str::to_owned),
+            is_storing: self.is_storing(),
             full: self.is_full(),
             damaged: self.stored.damaged,
             guests_to_review: self.guest_reviews(),

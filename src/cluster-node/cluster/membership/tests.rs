@@ -133,6 +133,40 @@ fn four() -> [Node; 4] {
 }
 
 #[test]
+fn a_delayed_write_holds_up_no_action_and_nothing_counts_as_stored_before_the_last_one() {
+    let [mut node, ..] = four();
+    let delay_writes = |node: &mut Node| {
+        let mut actions = Vec::new();
+        while let Some(action) = node.0.next(node.0.now) {
+            if matches!(action, Action::Store(_)) {
+                node.0.handle(node.0.now, Event::StoreDelayed);
+            }
+            actions.push(action);
+        }
+        actions
+    };
+    let writes = |actions: &[Action]| actions.iter().filter(|action| matches!(action, Action::Store(_))).count();
+
+    node.expel("node4").unwrap();
+    let actions = delay_writes(&mut node);
+    assert_eq!(writes(&actions), 1);
+    assert!(actions.iter().any(|action| matches!(action, Action::SetKey(super::KeyUse::SwitchUnsaved, _))));
+
+    // The write ends before gossip answers. Its answer must not be taken for a saved key.
+    node.0.handle(node.0.now, Event::Stored(Ok(())));
+    node.0.handle(node.0.now, Event::KeySet(super::KeySet::Done));
+    assert_eq!(writes(&delay_writes(&mut node)), 1);
+    assert!(node.0.unsaved_key().is_some());
+    assert!(node.0.status().is_storing);
+    assert_eq!(node.0.status().problems(), []);
+
+    node.0.handle(node.0.now, Event::Stored(Ok(())));
+    assert!(node.drain().iter().any(|action| matches!(action, Action::SetKey(super::KeyUse::Switch, _))));
+    node.0.handle(node.0.now, Event::KeySet(super::KeySet::Done));
+    assert_eq!(node.0.status().unsaved, None);
+}
+
+#[test]
 fn only_a_member_receives_the_key() {
     let [mut one, two, three, _] = four();
     let fresh = Node::new(5, &[3]);

@@ -10,6 +10,10 @@ use mesh::thefts::{Credentials, Digest, Secrets, Theft, Thefts};
 use mesh::{Expulsion, NodeId};
 
 impl Membership {
+    pub fn thefts(&self) -> &Thefts {
+        &self.stored.thefts
+    }
+
     /// Records the theft of the nodes that a command has expelled. A repeated `expel` only takes back the owner's
     /// acceptance. `name` stands for a member of gossip without a record. `known` are the identities that were expelled
     /// before.

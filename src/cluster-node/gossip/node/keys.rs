@@ -91,7 +91,10 @@ impl Node {
 
         let keys = ring.keys().map(Key::base64).collect();
         self.actions.push_back(Action::Keyring { key: OWN_KEYS_OPERATION, keys });
-        self.key_client = Some(client);
+        // A slow disk may still be writing the key of an earlier request.
+        if let Some(earlier) = self.key_client.replace(client) {
+            self.answer_deferred(earlier, NodeResponse::Refused("A later request has replaced the key".to_owned()));
+        }
         Ok(None)
     }
 

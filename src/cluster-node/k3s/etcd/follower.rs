@@ -38,9 +38,11 @@ impl Follower {
             let has_restarted = self.interrupted == Some(mark.epoch);
             if !has_restarted && restart("etcd was restored") {
                 self.interrupted = Some(mark.epoch);
-                if let Err(failure) = store_history(paths, &History { current: Some(mark), ..view.history }) {
-                    warn!("{}", failure.text);
-                }
+                let paths = paths.clone();
+                let history = History { current: Some(mark), ..view.history };
+                node::files::writer::write(paths.k3s_etcd(), move || {
+                    store_history(&paths, &history).map_err(|failure| failure.text)
+                });
             }
             return None;
         }

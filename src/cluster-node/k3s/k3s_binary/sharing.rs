@@ -6,7 +6,6 @@
 use std::fs::File;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
-use std::path::Path;
 
 use super::store::Store;
 use base::text::{from_hex, to_hex};
@@ -47,15 +46,15 @@ pub(super) fn ask(paths: &Paths, config: &Config, peer: Ipv4Addr, binary: Checks
 
 /// Serves the stored binaries at this node's mesh address, until the program ends.
 pub(super) fn serve(paths: &Paths, store: &Store, own: Ipv4Addr, interface: &str) -> io::Result<()> {
-    let keyring_path = paths.keyring();
+    let paths = paths.clone();
     let store = store.clone();
-    let find = move |path: &str, client| open_requested(&keyring_path, &store, path, client, own);
+    let find = move |path: &str, client| open_requested(&paths, &store, path, client, own);
     server::listen((own, PORT).into(), interface, find).map(drop)
 }
 
 /// Opens the binary that a member asks for. The keys are read for each request, because they may be rotated.
-fn open_requested(keyring_path: &Path, store: &Store, path: &str, client: IpAddr, own: Ipv4Addr) -> Option<File> {
-    let keys = keyring::read(keyring_path).ok()??;
+fn open_requested(paths: &Paths, store: &Store, path: &str, client: IpAddr, own: Ipv4Addr) -> Option<File> {
+    let keys = keyring::in_use(paths).ok()??;
     let binary = requested(&keys, path, client, own)?;
     File::open(store.path(binary)).ok()
 }

@@ -158,7 +158,7 @@ impl Candidate {
                         _ => break,
                     }
                     // The agent's loop reports a keyring that cannot be read.
-                    if let Ok(Some(keyring)) = keyring::read(&self.paths.keyring()) {
+                    if let Ok(Some(keyring)) = keyring::in_use(&self.paths) {
                         self.keyring = keyring;
                     }
                     continue;

@@ -5,6 +5,7 @@
 
 pub mod json;
 pub mod watch;
+pub mod writer;
 
 use log::warn;
 use std::fs::{self, DirBuilder, File, OpenOptions};

@@ -58,6 +58,7 @@ pub fn resolve(paths: &Paths, config: &mut Config) {
     if let Some(warning) = apply(paths, config, lookup) {
         warn!("{warning}");
     }
+    crate::files::writer::flush();
 }
 
 /// Resolves the name periodically until it is dropped.
@@ -133,10 +134,14 @@ fn apply(paths: &Paths, config: &mut Config, lookup: Lookup) -> Option<String> {
 
     if *address != Some(found) {
         *address = Some(found);
-        let path = paths.advertised_json();
-        if let Err(error) = FILE.write(paths, &Stored { name: name.clone(), address: found }) {
-            warn!("unable to write {}: {error}; the next start resolves {name} again", path.display());
-        }
+        let paths = paths.clone();
+        let stored = Stored { name: name.clone(), address: found };
+        crate::files::writer::write(paths.advertised_json(), move || {
+            FILE.write(&paths, &stored).map_err(|error| {
+                let path = paths.advertised_json();
+                format!("unable to write {}: {error}; the next start resolves {} again", path.display(), stored.name)
+            })
+        });
     }
     None
 }

@@ -1,7 +1,5 @@
 //! Withholds the URLs of alerts that belong to a cluster which this node has left.
 
-use log::warn;
-
 use super::{membership_file, serf_config};
 use crate::Paths;
 use crate::files::json::JsonFile;
@@ -88,11 +86,14 @@ fn record(paths: &Paths, config: &Config) {
         return;
     }
 
-    if let Err(error) = FILE.update(paths, |owners| owners.record(alerts.urls(), &owner(&stored))) {
-        let path = FILE.path(paths);
-        let cause = reason(&error);
-        warn!("unable to write {}: {cause}; remove the URLs of alerts before you move this node", path.display());
-    }
+    let paths = paths.clone();
+    files::writer::write(FILE.path(&paths), move || {
+        FILE.update(&paths, |owners| owners.record(alerts.urls(), &owner(&stored))).map(drop).map_err(|error| {
+            let path = FILE.path(&paths);
+            let cause = reason(&error);
+            format!("unable to write {}: {cause}; remove the URLs of alerts before you move this node", path.display())
+        })
+    });
 }
 
 /// Caches [`usable`] for the agent, and reads the files again only after a change. Also records the cluster of each

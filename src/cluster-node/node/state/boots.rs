@@ -3,9 +3,8 @@
 
 use std::fs;
 
-use log::warn;
-
 use crate::files::json::JsonFile;
+use crate::files::writer;
 use crate::machine::pstore;
 use crate::{Paths, clock};
 use base::Time;
@@ -47,9 +46,12 @@ fn record_boot(paths: &Paths, boots: &mut Boots, boot: &Boot) {
 /// Marks this boot, and records a crash before it.
 pub fn start(paths: &Paths) {
     let Some(boot) = present_boot() else { return };
-    if let Err(error) = FILE.update(paths, |boots| record_boot(paths, boots, &boot)) {
-        warn!("unable to write {}: {}; a crash may go unreported", FILE.path(paths).display(), reason(&error));
-    }
+    let paths = paths.clone();
+    writer::write(FILE.path(&paths), move || {
+        FILE.update(&paths, |boots| record_boot(&paths, boots, &boot)).map(drop).map_err(|error| {
+            format!("unable to write {}: {}; a crash may go unreported", FILE.path(&paths).display(), reason(&error))
+        })
+    });
 }
 
 /// Removes the mark.

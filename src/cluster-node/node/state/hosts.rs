@@ -4,55 +4,41 @@
 use std::io::{self, ErrorKind};
 use std::net::Ipv4Addr;
 
-use log::warn;
-
 use crate::Paths;
-use crate::files::{self, Location};
+use crate::files::{self, Location, writer};
 use cluster::{LocalNode, Member, Roster, Status};
 use mesh::hosts;
 
-/// Updates `/etc/hosts`. Stores the last error, to log it only once.
-#[derive(Debug, Default)]
-pub struct HostsFile {
-    last_error: String,
+/// Writes the names of this node and of the verified peers, if they have changed. While gossip shows no other member,
+/// the existing names stay, because gossip may have only just started. If this node leaves, removes all names.
+pub fn update(paths: &Paths, local: &LocalNode, roster: &Roster, members: &[Member]) {
+    let own_member = members.iter().find(|member| member.name == local.record.name);
+    if own_member.is_some_and(|own| matches!(own.status, Status::Leaving | Status::Left)) {
+        return queue_clearing(paths);
+    }
+
+    let own_line = hosts::lines([(local.record.name.as_str(), local.record.address)]);
+    let alone = members.len() < 2;
+    let lines = hosts::lines(claims(local, roster));
+    let keeps_names = move |file: &[u8]| alone && !own_line.is_empty() && hosts::block_contains(file, &own_line);
+    queue(paths, move |paths| change(paths, &lines, keeps_names));
 }
 
-impl HostsFile {
-    /// Writes the names of this node and of the verified peers, if they have changed. While gossip shows no other
-    /// member, the existing names stay, because gossip may have only just started. If this node leaves, removes all
-    /// names.
-    pub fn update(&mut self, paths: &Paths, local: &LocalNode, roster: &Roster, members: &[Member]) {
-        let own_member = members.iter().find(|member| member.name == local.record.name);
-        if own_member.is_some_and(|own| matches!(own.status, Status::Leaving | Status::Left)) {
-            return self.log_error(clear(paths));
-        }
+/// [`clear`] for the agent's loop.
+pub fn queue_clearing(paths: &Paths) {
+    queue(paths, clear);
+}
 
-        let own_line = hosts::lines([(local.record.name.as_str(), local.record.address)]);
-        let alone = members.len() < 2;
-        let lines = hosts::lines(claims(local, roster));
-        let keeps_names = |file: &[u8]| alone && !own_line.is_empty() && hosts::block_contains(file, &own_line);
-        self.log_error(change(paths, &lines, keeps_names));
-    }
-
-    /// Removes the names of the mesh from `/etc/hosts`.
-    pub fn clear(&mut self, paths: &Paths) {
-        self.log_error(clear(paths));
-    }
-
-    /// Logs an error, unless it is the same as the last one.
-    fn log_error(&mut self, done: io::Result<()>) {
-        let message = match done {
-            Ok(()) => String::new(),
-            Err(error) => error.to_string(),
-        };
-        if message != self.last_error && !message.is_empty() {
-            warn!(
-                "unable to keep the names of the mesh in /etc/hosts: {message}; NAME.mesh is not found; everything \
+fn queue(paths: &Paths, edit: impl FnOnce(&Paths) -> io::Result<()> + Send + 'static) {
+    let paths = paths.clone();
+    writer::write(paths.hosts(), move || {
+        edit(&paths).map_err(|error| {
+            format!(
+                "unable to keep the names of the mesh in /etc/hosts: {error}; NAME.mesh is not found; everything \
                  else works"
-            );
-        }
-        self.last_error = message;
-    }
+            )
+        })
+    });
 }
 
 /// Removes the names of the mesh from `/etc/hosts`. Succeeds if there are none, or if there is no file.
@@ -91,12 +77,17 @@ fn change(paths: &Paths, lines: &str, is_good_already: impl Fn(&[u8]) -> bool) -
 
 #[cfg(test)]
 mod tests {
-    use super::{HostsFile, claims, clear};
+    use super::{claims, clear};
     use crate::Paths;
     use crate::sample_members::{identity, local, member as signed, record};
     use cluster::{Member, Roster, Status};
     use std::fs;
     use std::net::Ipv4Addr;
+
+    fn update(paths: &Paths, local: &cluster::LocalNode, roster: &Roster, members: &[Member]) {
+        super::update(paths, local, roster, members);
+        crate::files::writer::flush();
+    }
 
     fn address(seed: u8) -> Ipv4Addr {
         record(&identity(seed), "").address
@@ -128,12 +119,11 @@ mod tests {
     #[test]
     fn names_come_with_the_members_and_go_when_this_node_leaves() {
         let root = Root::new(b"127.0.0.1 localhost\n");
-        let mut names = HostsFile::default();
         let mut roster = Roster::new(local());
         let local = local();
         let mut members = vec![member(1, "node1"), member(2, "node2"), member(3, "not a host")];
         roster.update(&members, base::Time::ZERO);
-        names.update(&root.paths(), &local, &roster, &members);
+        update(&root.paths(), &local, &roster, &members);
         let line = |seed, name: &str| format!("{}\t{name}.mesh\n", address(seed));
         let all = format!(
             "127.0.0.1 localhost\n# begin of the mesh: node-agent keeps these lines\n{}{}# end of the mesh\n",
@@ -143,21 +133,20 @@ mod tests {
         assert_eq!(root.text(), all);
 
         // The names stay while gossip has just started, and while a node is only failed.
-        names.update(&root.paths(), &local, &Roster::new(local.clone()), &members[..1]);
+        update(&root.paths(), &local, &Roster::new(local.clone()), &members[..1]);
         assert_eq!(root.text(), all);
         members[1].status = Status::Failed;
         roster.update(&members, base::Time::ZERO);
-        names.update(&root.paths(), &local, &roster, &members);
+        update(&root.paths(), &local, &roster, &members);
         assert_eq!(root.text(), all);
 
         members[1].status = Status::Left;
         roster.update(&members, base::Time::ZERO);
-        names.update(&root.paths(), &local, &roster, &members);
+        update(&root.paths(), &local, &roster, &members);
         assert_eq!(root.text(), all.replace(&line(2, "node2"), ""));
         members[0].status = Status::Leaving;
-        names.update(&root.paths(), &local, &roster, &members);
+        update(&root.paths(), &local, &roster, &members);
         assert_eq!(root.text(), "127.0.0.1 localhost\n");
-        assert_eq!(names.last_error, "");
     }
 
     #[test]
@@ -180,10 +169,9 @@ mod tests {
         fs::write(root.0.path().join("etc/others"), "10.0.0.1 others\n").unwrap();
         fs::remove_file(&path).unwrap();
         std::os::unix::fs::symlink(root.0.path().join("etc/others"), &path).unwrap();
-        let mut names = HostsFile::default();
         let local = local();
-        names.update(&root.paths(), &local, &Roster::new(local.clone()), &[]);
-        assert_ne!(names.last_error, "");
+        update(&root.paths(), &local, &Roster::new(local.clone()), &[]);
+        assert!(clear(&root.paths()).is_err());
         assert_eq!(root.text(), "10.0.0.1 others\n");
     }
 
@@ -194,9 +182,8 @@ mod tests {
         clear(&root.paths()).unwrap();
         assert!(!root.0.path().join("etc").exists());
 
-        let mut names = HostsFile::default();
         let local = local();
-        names.update(&root.paths(), &local, &Roster::new(local.clone()), &[]);
+        update(&root.paths(), &local, &Roster::new(local.clone()), &[]);
 
         let text = root.text();
         assert!(text.starts_with("127.0.0.1\tlocalhost\n"), "{text}");

@@ -27,6 +27,30 @@ pub fn read(path: &Path) -> Result<Option<Keyring>, Failure> {
     Ok(keys(path)?.map(|keys| keyring(&keys)))
 }
 
+/// The keys that this node uses, even if the disk has not taken them.
+pub fn in_use(paths: &Paths) -> Result<Option<Keyring>, Failure> {
+    match read(&unsaved_path(paths)) {
+        Ok(Some(keyring)) => Ok(Some(keyring)),
+        _ => read(&paths.keyring()),
+    }
+}
+
+/// The file in `/run` with the key that gossip uses and has not saved.
+pub fn unsaved_path(paths: &Paths) -> PathBuf {
+    paths.runtime("unsaved-key")
+}
+
+/// Publishes the key that gossip uses and has not saved, or that there is none.
+pub fn set_unsaved(paths: &Paths, key: Option<&Secret>) -> std::io::Result<()> {
+    let path = unsaved_path(paths);
+    let Some(key) = key else { return files::ignore_missing(std::fs::remove_file(path)) };
+    let text = text_of(key.bytes());
+    if files::read(&path)?.as_ref() == Some(&text) {
+        return Ok(());
+    }
+    files::replace(&path, &text, true, Location::Run)
+}
+
 /// Whether gossip accepts a key that the manual has printed.
 pub fn has_published_key(paths: &Paths) -> bool {
     keys(&paths.keyring()).ok().flatten().is_some_and(|keys| keys.iter().any(|key| published::is_key(key)))
@@ -214,11 +238,14 @@ fn classify_configured_key(
     })
 }
 
-/// Writes a keyring with one key, in Serf's format.
 fn write(path: &Path, key: &[u8]) -> Result<(), Failure> {
+    files::replace(path, &text_of(key), true, Location::State).map_err(|error| failure::unwritable(path, &error))
+}
+
+/// A keyring with one key, in Serf's format.
+fn text_of(key: &[u8]) -> Zeroizing<String> {
     let encoded = Zeroizing::new(STANDARD.encode(key));
-    let text = Zeroizing::new(format!("[\n  \"{}\"\n]", encoded.as_str()));
-    files::replace(path, &text, true, Location::State).map_err(|error| failure::unwritable(path, &error))
+    Zeroizing::new(format!("[\n  \"{}\"\n]", encoded.as_str()))
 }
 
 /// Reads the keyring repeatedly while gossip may write it, and logs a problem only once.

@@ -175,19 +175,21 @@ impl Node {
 
     /// Writes address.json, if its content has changed.
     pub fn store(&self, paths: &Paths) -> std::io::Result<()> {
-        let path = paths.address_json();
-        let text = serde_json::to_string_pretty(&self.stored_state())? + "\n";
-        if let Ok(Some(stored)) = files::read(&path)
-            && *stored == text
-        {
-            return Ok(());
-        }
+        self.stored_state().write(paths)
+    }
 
-        // `read_for_update` sets the damaged file aside.
-        if ADDRESS_FILE.read(paths).is_err_and(|error| error.kind() == std::io::ErrorKind::InvalidData) {
-            ADDRESS_FILE.read_for_update(paths)?;
-        }
-        files::replace(&path, &text, false, Location::State)
+    /// Like [`Node::store`], for the agent's loop. A failure is only logged.
+    pub fn queue_store(&self, paths: &Paths) {
+        let state = self.stored_state();
+        let paths = paths.clone();
+        files::writer::write(paths.address_json(), move || {
+            state.write(&paths).map_err(|error| {
+                format!(
+                    "unable to keep the record's generation in {}: {error}; the next one is taken from the clock",
+                    paths.address_json().display()
+                )
+            })
+        });
     }
 
     /// Records that the keyring was made from the configured key, or contains it.
@@ -367,6 +369,22 @@ pub(super) struct StoredState {
 }
 
 impl StoredState {
+    fn write(&self, paths: &Paths) -> std::io::Result<()> {
+        let path = paths.address_json();
+        let text = serde_json::to_string_pretty(self)? + "\n";
+        if let Ok(Some(stored)) = files::read(&path)
+            && *stored == text
+        {
+            return Ok(());
+        }
+
+        // `read_for_update` sets the damaged file aside.
+        if ADDRESS_FILE.read(paths).is_err_and(|error| error.kind() == std::io::ErrorKind::InvalidData) {
+            ADDRESS_FILE.read_for_update(paths)?;
+        }
+        files::replace(&path, &text, false, Location::State)
+    }
+
     /// Reads address.json; `None` if it belongs to another identity or cannot be read.
     fn of(paths: &Paths, identity: &Identity) -> Option<StoredState> {
         let path = paths.address_json();

@@ -18,7 +18,7 @@ pub const FILE: JsonFile<Thefts> = JsonFile::new(
     "Kubernetes is shut to the LAN here; without other members, repeat each 'node-agent expel'",
 )
 .secret();
-/// Stands in while the disk takes no writes.
+/// Stands in while the disk is slow, or takes no writes.
 const UNSAVED: JsonFile<Thefts> = JsonFile::volatile(|paths| paths.runtime(NAME)).secret();
 
 /// The token with which k3s was started, and the one in the data of a server.
@@ -37,12 +37,17 @@ pub fn read(paths: &Paths) -> Thefts {
     UNSAVED.intact(paths).or_else(|| FILE.intact(paths)).unwrap_or_default()
 }
 
-/// Stores the thefts, unless they are unchanged. After an error they still apply until the next boot.
+/// Stores the thefts, unless they are unchanged.
 pub fn write(paths: &Paths, thefts: &Thefts) -> io::Result<()> {
-    match FILE.update(paths, |stored| stored.clone_from(thefts)) {
-        Ok(_) => files::ignore_missing(fs::remove_file(UNSAVED.path(paths))),
-        Err(error) => UNSAVED.write(paths, thefts).and(Err(error)),
+    FILE.update(paths, |stored| stored.clone_from(thefts)).map(drop)
+}
+
+/// Makes the thefts apply until the next boot, if the disk does not have them.
+pub fn publish(paths: &Paths, thefts: &Thefts) -> io::Result<()> {
+    if FILE.intact(paths).unwrap_or_default() == *thefts {
+        return files::ignore_missing(fs::remove_file(UNSAVED.path(paths)));
     }
+    if UNSAVED.intact(paths).as_ref() == Some(thefts) { Ok(()) } else { UNSAVED.write(paths, thefts) }
 }
 
 /// The files that change at a theft, and when k3s starts.

@@ -115,7 +115,7 @@ fn add(paths: &Paths, name: &str, args: &GuestArgs, failed: impl Fn(base::Error)
     let request =
         GuestRequest { name: name.to_owned(), key, key_made_here, mesh: node.subnet, services, via, endpoint };
 
-    let (recorded, progress) = key_change::record(paths, &Command::AddGuest { request }).map_err(&failed)?;
+    let (recorded, progress) = key_change::record_and_store(paths, &Command::AddGuest { request }).map_err(&failed)?;
     let with_readd_advice =
         |cause: String| failed(format!("{cause}; run 'node-agent guest remove {name}', and add it again").into());
     let profile: Profile = recorded.guest.ok_or_else(|| with_readd_advice("node-agent returns no file".to_owned()))?;
@@ -172,7 +172,8 @@ fn add(paths: &Paths, name: &str, args: &GuestArgs, failed: impl Fn(base::Error)
 fn remove(paths: &Paths, name: &str, json: bool, failed: impl Fn(base::Error) -> Failure) -> Result<(), Failure> {
     // Another node may have added the guest a moment ago.
     query_guests(paths, true).map_err(&failed)?;
-    let (_, progress) = key_change::record(paths, &Command::RemoveGuest { name: name.to_owned() }).map_err(&failed)?;
+    let (_, progress) =
+        key_change::record_and_store(paths, &Command::RemoveGuest { name: name.to_owned() }).map_err(&failed)?;
     let overview = await_answers(paths, progress.guests, CHANGE_TIMEOUT);
     if !overview.waiting.is_empty() {
         return Err(failed(format!(

@@ -74,7 +74,7 @@ fn ensure_key_is_current(paths: &Paths, report: Option<&Document>) -> Result<(),
         return Err(refusal("this node was expelled from the cluster; run the command on another node"));
     }
     // Ask the agent directly: its report may lag behind an `expel` that was just interrupted.
-    let reply = control::ask(paths, &Command::Invite);
+    let reply = control::ask(paths, &Command::Invite).and_then(|_| super::keys::key_change::await_storage(paths));
     let status = match (&reply, report) {
         (Ok(reply), _) => &reply.progress.status,
         (Err(_), Some(report)) => &report.membership,

@@ -77,6 +77,27 @@ pub(crate) fn record(paths: &Paths, command: &Command) -> base::Result<(Recorded
     }
 }
 
+/// Polls the agent while it is writing its state to a slow disk, for a limited time. Returns the last reply.
+pub(crate) fn await_storage(paths: &Paths) -> io::Result<Reply> {
+    let started = Instant::now();
+    loop {
+        let reply = control::ask(paths, &Command::Progress)?;
+        if !reply.progress.status.is_storing || started.elapsed() >= CHANGE_TIMEOUT {
+            return Ok(reply);
+        }
+        sleep(POLL_INTERVAL);
+    }
+}
+
+/// Like [`record`], but fails if the disk is still writing the change after a long time.
+pub(crate) fn record_and_store(paths: &Paths, command: &Command) -> base::Result<(Recorded, Progress)> {
+    let recorded = record(paths, command)?;
+    if await_storage(paths).is_ok_and(|reply| reply.progress.status.is_storing) {
+        base::bail!("it applies, but this node's disk is slow, and has not stored it; see 'node-agent status'");
+    }
+    Ok(recorded)
+}
+
 /// Whether the error means that no agent is listening.
 fn is_absent(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::NotFound | ErrorKind::ConnectionRefused)
@@ -218,10 +239,12 @@ impl Obstacle {
             return obstacle(ObstacleKind::Persistent, text);
         }
 
-        let unsaved = progress.nodes.iter().find_map(|node| Some((&node.name, node.unsaved.as_ref()?)));
-        if let Some((node, cause)) = unsaved {
-            let text = format!("{node} to store the new key, which it uses: {cause}; repair its disk");
-            return obstacle(ObstacleKind::Persistent, text);
+        if let Some((node, cause)) = progress.nodes.iter().find_map(|node| Some((node, node.unsaved.as_ref()?))) {
+            let text = format!("{} to store the new key, which it uses: {cause}", node.name);
+            if node.is_storing {
+                return obstacle(ObstacleKind::Transient, text);
+            }
+            return obstacle(ObstacleKind::Persistent, format!("{text}; repair its disk"));
         }
         if !progress.unconfirmed.is_empty() {
             let text = format!("{} to store the new key", progress.unconfirmed.join(", "));

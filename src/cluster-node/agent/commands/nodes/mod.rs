@@ -118,7 +118,7 @@ pub(super) fn k3s_versions(paths: &Paths) -> BTreeMap<String, VersionReport> {
 /// Asks all nodes once.
 fn query_all(paths: &Paths) -> Result<Nodes, Failure> {
     let document = current::read(paths)?;
-    let keyring = keyring::read(&paths.keyring())?.unwrap_or_default();
+    let keyring = keyring::in_use(paths)?.unwrap_or_default();
     let stored = membership_file::read(&paths.membership())?;
 
     let mut answers = runtime()?.block_on(query::ask(paths, &document, &keyring));

@@ -70,9 +70,11 @@ pub(super) fn of_state(paths: &Paths, redactor: &mut Redactor) {
     }
 
     // The keyring may be damaged, so every quoted string in it counts as a key.
-    let keyring = read(&paths.keyring()).unwrap_or_default();
-    for key in keyring.split('"').skip(1).step_by(2) {
-        redactor.add_text(key);
+    for path in [paths.keyring(), node::state::keyring::unsaved_path(paths)] {
+        let keyring = read(&path).unwrap_or_default();
+        for key in keyring.split('"').skip(1).step_by(2) {
+            redactor.add_text(key);
+        }
     }
 
     redactor.add_text(read_json(&paths.serf_json())["rpc_auth"].as_str().unwrap_or_default());
