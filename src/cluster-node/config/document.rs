@@ -261,6 +261,9 @@ fn syntax_mistake(text: &str, key: &str, error: &Error, first: usize, last: usiz
 
     let invalid = match error {
         Error::DuplicateMappingKey { .. } => Invalid::new("this key is there twice", "merge the two, or remove one"),
+        Error::Budget { breach: serde_saphyr::budget::BudgetBreach::Nodes { .. }, .. } => {
+            Invalid::new(format!("the file has more than {MAX_NODES} keys and values"), "remove some")
+        }
         Error::MultipleDocuments { .. } => Invalid::new("a second YAML document begins", "remove the line ---"),
         _ => {
             // The library appends the position to its message.
@@ -285,13 +288,15 @@ fn syntax_mistake(text: &str, key: &str, error: &Error, first: usize, last: usiz
 
 /// The parser recurses. Without optimisation, its default of 64 levels overflows the stack of a thread.
 const MAX_DEPTH: usize = 32;
+/// Maximum number of keys and values. Some checks compare each with all others.
+const MAX_NODES: usize = 5_000;
 
 /// Parses a text as YAML.
 fn tree(text: &str) -> Result<Node, Error> {
     let options = serde_saphyr::options! {
         with_snippet: false,
         non_finite_float_policy: NonFiniteFloatPolicy::PassThrough,
-        budget: serde_saphyr::budget! { max_depth: MAX_DEPTH },
+        budget: serde_saphyr::budget! { max_depth: MAX_DEPTH, max_nodes: MAX_NODES },
     };
     if !text.lines().any(has_content) {
         return Ok(Node { line: 1, kind: Kind::Null });
@@ -432,3 +437,18 @@ pub(crate) const SECTIONS: [&str; 21] = [
     "gpu",
     "install",
 ];
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_file_with_too_many_values_is_refused() {
+        let keys: String = (0..80_000).map(|number| format!("zz{number}: 1\n")).collect();
+        let seeds = format!("discovery:\n  bootstrap_peers:\n{}", "  - 192.0.2.1\n".repeat(40_000));
+
+        for text in [keys, seeds] {
+            let mistakes = super::Document::parse(text.as_bytes()).mistakes;
+            assert_eq!(mistakes.len(), 1);
+            assert_eq!(mistakes[0].invalid.cause, "the file has more than 5000 keys and values");
+        }
+    }
+}
