@@ -57,6 +57,17 @@ pub fn stopped_by_owner<'a>(units: &'a [UnitStatus], own: &OwnUnits) -> BTreeSet
     with_dependents(units, |unit| unit.off() && !is_disabled_by_image(unit))
 }
 
+/// The units that the owner has stopped, as for a repair, and those that wait for them. The next boot starts them.
+pub(crate) fn stopped_for_now(units: &[UnitStatus]) -> BTreeSet<&str> {
+    with_dependents(units, |unit| unit.off() && unit.reason != Some(Reason::Disabled))
+}
+
+/// Whether the owner has removed the unit `name`, or has disabled it or a unit that it waits for.
+pub(crate) fn is_retired(name: &str, units: &[UnitStatus], own: &OwnUnits) -> bool {
+    let is_removed = units.iter().all(|unit| unit.name != name);
+    is_removed || with_dependents(units, |unit| unit.off() && own.disables(&unit.name)).contains(name)
+}
+
 /// Takes the failures out of `results` that follow from the owner's edit of the units `edited`.
 pub fn excuse_edits(results: &mut Results, units: &[UnitStatus], edited: &BTreeSet<&str>) {
     let affected = with_dependents(units, |unit| edited.contains(&*unit.name));
@@ -64,7 +75,7 @@ pub fn excuse_edits(results: &mut Results, units: &[UnitStatus], edited: &BTreeS
 }
 
 /// Whether `check` needs one of `units` to pass.
-fn depends_on_any(check: &Check, units: &BTreeSet<&str>) -> bool {
+pub(crate) fn depends_on_any(check: &Check, units: &BTreeSet<&str>) -> bool {
     match check {
         Check::Unit(name) => units.contains(name.as_str()),
         Check::Login => units.contains("ssh"),

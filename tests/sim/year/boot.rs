@@ -107,6 +107,7 @@ impl World {
             active,
             must_restart: None,
             must_uncordon: false,
+            is_service_stopped: false,
             members: std::array::from_fn(|other| if other == at { Presence::Alive } else { Presence::Lost }),
         });
 

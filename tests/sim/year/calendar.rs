@@ -6,6 +6,7 @@ use clusteros_init::base::rng::{Rng, SplitMix64};
 use clusteros_init::units::logs::line::date;
 use clusteros_init::upkeep::upgrade::{Architecture, Version};
 
+use crate::chores::Chore;
 use crate::owner::Edit;
 use crate::release::{BROKEN, Quality};
 
@@ -25,6 +26,10 @@ const LATE_WINDOW_DELAY_SECS: u64 = 12 * HOUR;
 const WEEKS: u64 = 53;
 /// The number of periods at the end that have no new fault: two with a good release, and one with a broken one.
 const CALM_PERIODS: u64 = 3;
+/// The weeks from one chore to the next.
+const CHORE_INTERVAL_WEEKS: u64 = 6;
+/// The default of `upgrade.soak`.
+const DEFAULT_SOAK_SECS: u64 = 30 * MINUTE;
 /// After the calendar's end, one more good release gets this many periods to reach every machine.
 pub const LAST_PERIODS: u64 = 2;
 
@@ -102,6 +107,7 @@ pub enum Incident {
     DiskDies(usize),
     /// The owner signs another cluster.yaml.
     Edit(Edit),
+    Chore(Chore),
 }
 
 pub struct Calendar {
@@ -118,9 +124,14 @@ pub struct Calendar {
     pub sleeper: Option<usize>,
     /// The machine with the [`LATE_WINDOW`].
     pub latecomer: Option<usize>,
-    /// The values of `upgrade.window` and `upgrade.wait`.
+    /// Whether each machine has a unit that no other one has, so that each soaks a release in full.
+    pub has_different_units: bool,
+    /// The owner gives up a failed release's harm at one of this many posts about it.
+    pub patience: usize,
+    /// The values of `upgrade.window`, `upgrade.wait` and `upgrade.soak`.
     pub window: Option<&'static str>,
     pub wait_secs: u64,
+    pub soak_secs: u64,
     /// The length of a period. Each begins with a release, and has one upgrade window at `window_offset`.
     pub period_secs: u64,
     window_offset: u64,
@@ -151,8 +162,11 @@ impl Calendar {
             stuck_certificate: None,
             sleeper: None,
             latecomer: None,
+            has_different_units: false,
+            patience: 1,
             window: Some("0 3 * * 0"),
             wait_secs: 3 * DAY,
+            soak_secs: DEFAULT_SOAK_SECS,
             period_secs: 7 * DAY,
             window_offset: 6 * DAY + 3 * HOUR,
             troubled: Vec::new(),
@@ -225,6 +239,38 @@ impl Calendar {
         calendar.sorted()
     }
 
+    /// Three machines, of which two fit into a window. Every few weeks a service breaks for a cause of its own, or
+    /// a release is broken.
+    pub fn with_chores(seed: u64) -> Calendar {
+        let servers = [0, 1, 3][seed as usize % 3];
+        let weekly = Calendar::weekly(seed, (3, servers));
+        let mut calendar = Calendar { has_different_units: true, patience: 10, soak_secs: 2 * HOUR, ..weekly };
+        let monday = |week: u64| START + week * 7 * DAY;
+
+        let mut releases = vec![Some(Quality::Good); WEEKS as usize];
+        let weeks = (3..WEEKS - CHORE_INTERVAL_WEEKS).step_by(CHORE_INTERVAL_WEEKS as usize);
+        for (week, kind) in weeks.zip((0..3).cycle()) {
+            if kind == 0 {
+                let at = calendar.rng.below(calendar.size);
+                let breaks = monday(week) + (1 + calendar.below(4)) * DAY;
+                calendar.add_defect(breaks..breaks + 21 * DAY, at, Defect::CrashingService);
+                calendar.incidents.push((breaks + HOUR, Incident::Chore(Chore::RollBack(at))));
+            } else {
+                let breaks = calendar.window_start(week) + 20 * MINUTE + calendar.below(HOUR);
+                calendar.incidents.push((breaks, Incident::Chore(Chore::DataBreaks { is_repaired_soon: kind == 1 })));
+                // The second try needs a window before the next release.
+                releases[week as usize + 1] = None;
+                releases[week as usize - 1] = Some(BROKEN[calendar.rng.below(BROKEN.len())]);
+            }
+        }
+
+        let published = (0..).zip(releases).filter_map(|(week, quality)| Some((monday(week), quality?)));
+        calendar.incidents.extend(published.map(|(time, quality)| (time, Incident::Release(quality))));
+        calendar.incidents.push((START + 20 * MINUTE, Incident::Edit(Edit::Firewall)));
+        calendar.end = monday(WEEKS);
+        calendar.sorted()
+    }
+
     /// Three releases a day. Faults overlap in each window, and the owner edits cluster.yaml meanwhile.
     pub fn storm(seed: u64, shape: Shape) -> Calendar {
         let mut calendar = Calendar::hurried(seed, shape).with_releases(13);
@@ -291,6 +337,11 @@ impl Calendar {
         (1 << self.size) - 1
     }
 
+    /// When the first window of a period opens.
+    pub fn window_start(&self, period: u64) -> u64 {
+        START + period * self.period_secs + self.window_offset
+    }
+
     /// Whether the window of the machine `at` is open.
     pub fn is_in_window(&self, at: usize, time: u64) -> bool {
         let offset = self.window_offset + if self.latecomer == Some(at) { LATE_WINDOW_DELAY_SECS } else { 0 };
@@ -327,7 +378,7 @@ impl Calendar {
 
     /// A time at which the rollout of this period probably runs.
     fn random_window_time(&mut self, period: u64) -> u64 {
-        START + period * self.period_secs + self.window_offset + self.below(90 * MINUTE)
+        self.window_start(period) + self.below(90 * MINUTE)
     }
 
     fn add_random_outage(&mut self, time: u64, max_secs: u64) {
@@ -411,7 +462,7 @@ impl Calendar {
     pub fn add_sleeper(&mut self, at: usize, periods: Range<u64>) {
         self.sleeper = Some(at);
         for period in periods {
-            let start = START + period * self.period_secs + self.window_offset - HOUR;
+            let start = self.window_start(period) - HOUR;
             self.add_outage(start, WINDOW_SECS + 2 * HOUR, Outage::Power(set_of(&[at])));
         }
     }

@@ -1,5 +1,6 @@
 //! The owner types the commands that the posts name.
 
+use clusteros_init::base::rng::Rng;
 use clusteros_init::cluster::alerts::journal::{Item, News};
 use clusteros_init::upkeep::lease::{Quorum, Reason, Urgency};
 use clusteros_init::upkeep::upgrade::INSTALL_NOW;
@@ -8,6 +9,7 @@ use clusteros_init::upkeep::upgrade::manifest::Claim;
 use clusteros_init::upkeep::upgrade::rollout::{Plan, Target};
 use clusteros_init::upkeep::upgrade::turn::Turn;
 
+use crate::audit::concerns_all;
 use crate::calendar::{ARCHITECTURES, DAY, HOUR, MINUTE, START};
 use crate::machine::{NAMES, index};
 use crate::world::World;
@@ -37,6 +39,7 @@ impl World {
             let since_reading = (self.now - START + interval - READING_OFFSET_SECS) % interval;
             let to_next = interval - since_reading;
             self.pass(to_next.min(end - self.now));
+            self.audit_last_window();
             self.follow_advice();
         }
     }
@@ -55,6 +58,11 @@ impl World {
             let Some(command) = command_in(item) else { continue };
 
             if command == GIVE_UP {
+                // A fault of one machine can wait.
+                let patience = self.calendar.patience;
+                if !concerns_all(item) || (patience > 1 && self.rng.below(patience) > 0) {
+                    continue;
+                }
                 self.log(&item.node, format_args!("the owner types: {command}"));
                 self.give_up_harm(index(&item.node));
             } else if self.outages.is_empty()
@@ -140,6 +148,7 @@ impl World {
         attempt.may_stop_etcd = quorum.is_needed;
         let attempt = attempt.clone();
         self.record_turn(&attempt);
+        self.audit.upgrades.has_consent[to] = quorum.is_needed;
         self.share_with_all(at);
 
         let plan = if to == at {

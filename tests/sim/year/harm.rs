@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use clusteros_init::upkeep::checks::Check;
-use clusteros_init::upkeep::upgrade::harm::Harm;
+use clusteros_init::upkeep::upgrade::harm::{Harm, Look};
 
 use crate::calendar::Incident;
-use crate::machine::NAMES;
+use crate::machine::{Machine, NAMES};
 use crate::world::{Timer, World};
 
 const PAUSE_SECS: u64 = 30;
@@ -40,12 +40,17 @@ impl World {
         let mut results = self.run_checks(at, Some(harm.suspects()));
         results.excuse_mistakes(false);
 
-        let (disk, system) = self.machines[at].running();
+        let units = self.units(at);
+        let Machine { disk, system: Some(system), own_units, .. } = &mut self.machines[at] else { return };
         let harm = disk.harm.as_mut().expect("a record");
-        harm.observe(&mut system.streaks, &results, Duration::from_secs(PAUSE_SECS));
+        let look = Look { results: &results, units: &units, own_units };
+        let culprit = harm.observe(&mut system.streaks, look, Duration::from_secs(PAUSE_SECS));
         let after = harm.finding().map(|finding| finding.text);
         if after != before.map(|finding| finding.text) {
             self.log(NAMES[at], format_args!("notes the harm {after:?}"));
+        }
+        if let Some(culprit) = culprit {
+            self.bar(at, culprit);
         }
         self.after(at, Timer::Soak, PAUSE_SECS..PAUSE_SECS + 1);
     }

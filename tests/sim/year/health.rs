@@ -1,7 +1,6 @@
 //! What a machine can read about itself. The programs' own functions turn that into findings.
 
 use std::collections::BTreeSet;
-use std::sync::LazyLock;
 
 use base::UnixTime;
 use clusteros_init::cluster::alerts::message::Health;
@@ -31,9 +30,6 @@ pub const RUN_SECS: u64 = 3;
 /// After an event the facts change by themselves for at most this long, and otherwise only at a full hour.
 const SETTLING_SECS: u64 = 5 * MINUTE;
 
-/// The owner's `units.d`.
-pub static OWN_UNITS: LazyLock<OwnUnits> = LazyLock::new(|| OwnUnits::parse(["unit.web.exec = ['web']"]));
-
 fn unit_status(name: &str, history: impl IntoIterator<Item = (UnitState, u64)>) -> UnitStatus {
     let entry = |(state, secs): (_, u64)| HistoryEntry { at: secs * 1000, state, pid: None, why: None };
     let history: Vec<HistoryEntry> = history.into_iter().map(entry).collect();
@@ -42,6 +38,17 @@ fn unit_status(name: &str, history: impl IntoIterator<Item = (UnitState, u64)>) 
 }
 
 impl World {
+    /// The name of the unit that only the machine `at` has.
+    fn special_unit(&self, at: usize) -> Option<String> {
+        self.calendar.has_different_units.then(|| format!("app{at}"))
+    }
+
+    /// The owner's `units.d`.
+    pub fn own_units(&self, at: usize) -> OwnUnits {
+        let names = self.special_unit(at).into_iter().chain(["web".to_owned()]);
+        OwnUnits::parse(names.map(|name| format!("unit.{name}.exec = ['{name}']")))
+    }
+
     /// The list that the alerts, the trial and a rollout read.
     pub fn findings(&self, at: usize) -> Findings {
         let now = self.now;
@@ -66,6 +73,7 @@ impl World {
         }
         all.extend(system.binary.problem.clone());
         if let Some(soak) = &disk.soak {
+            let soak = if disk.ledger.bars(&soak.version) { soak.clone().barred() } else { soak.clone() };
             all.extend(soak.finding(NAMES[at], &system.version, None, UnixTime::from_secs(now)));
         }
         all.extend(disk.harm.as_ref().and_then(Harm::finding));
@@ -91,7 +99,7 @@ impl World {
     pub fn run_checks(&self, at: usize, only: Option<&BTreeSet<Check>>) -> Results {
         let units = self.units(at);
         let findings = units.iter().filter_map(|it| unit::finding(it, UnixTime::from_secs(self.now))).collect();
-        let mut results = unit_checks::results(&units, &findings, &OWN_UNITS);
+        let mut results = unit_checks::results(&units, &findings, &self.machines[at].own_units);
 
         let probes = [
             (Check::Login, self.runs_ssh(at)),
@@ -136,9 +144,14 @@ impl World {
     }
 
     pub fn is_service_crashing(&self, at: usize) -> bool {
-        self.has(at, Defect::CrashingService)
+        let is_broken = self.has(at, Defect::CrashingService)
             || self.shows(at, Flaw::Service)
-            || self.machines[at].disk.spoilt_by.is_some()
+            || self.machines[at].disk.spoilt_by.is_some();
+        is_broken && !self.is_service_stopped(at)
+    }
+
+    pub fn is_service_stopped(&self, at: usize) -> bool {
+        self.machines[at].system.as_ref().is_some_and(|system| system.is_service_stopped)
     }
 
     /// The answer to a poll. A year has five million polls, so an answer is reused for as long as its facts stay.
@@ -198,8 +211,15 @@ impl World {
             let storage = UnitStatus { reason: Some(Reason::Disabled), ..unit_status("storage", [(Off, booted)]) };
             let web = UnitStatus { needs: vec![storage.name.clone()], ..unit_status("web", [(Waiting, booted)]) };
             units.extend([storage, web, backup]);
+        } else if self.is_service_stopped(at) {
+            units.extend([UnitStatus { reason: Some(Reason::Idle), ..unit_status("web", [(Off, booted)]) }, backup]);
         } else if !self.shows(at, Flaw::DroppedUnits) {
             units.extend([self.service(at, "web", self.is_service_crashing(at)), backup]);
+        }
+        if let Some(name) = self.special_unit(at)
+            && !self.shows(at, Flaw::DroppedUnits)
+        {
+            units.push(unit_status(&name, [(Up, booted)]));
         }
         units
     }

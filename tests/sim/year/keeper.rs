@@ -61,7 +61,7 @@ impl World {
     }
 
     /// Makes `to` merge the ledger of `from`. Returns its report, or `None` if it cannot be reached.
-    fn share(&mut self, from: usize, to: usize) -> Option<Report> {
+    pub fn share(&mut self, from: usize, to: usize) -> Option<Report> {
         if !self.reaches(from, to) {
             return None;
         }

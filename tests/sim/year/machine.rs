@@ -10,6 +10,7 @@ use clusteros_init::k3s_policy::renewal::Attempt;
 use clusteros_init::k3s_policy::renewal::certificates::Certificates;
 use clusteros_init::upkeep::judge::Judge;
 use clusteros_init::upkeep::lease::Register;
+use clusteros_init::upkeep::own_units::OwnUnits;
 use clusteros_init::upkeep::settings::change::State;
 use clusteros_init::upkeep::settings::shared_config::follower::Follower;
 use clusteros_init::upkeep::settings::shared_config::history::History;
@@ -42,6 +43,7 @@ pub fn index(name: &str) -> usize {
 
 #[derive(Default)]
 pub struct Machine {
+    pub own_units: OwnUnits,
     pub is_server: bool,
     pub has_power: bool,
     /// Whether its last shutdown was orderly.
@@ -102,6 +104,8 @@ pub struct System {
     pub binary: binary::Unit,
     pub must_restart: Option<Cause>,
     pub must_uncordon: bool,
+    /// Whether the owner has stopped the service.
+    pub is_service_stopped: bool,
     /// How its gossip shows each machine.
     pub members: [Presence; MACHINES],
 }

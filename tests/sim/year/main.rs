@@ -9,7 +9,8 @@
 //! cuts, partitions, crashes, outages of a NAS, a dead disk, an expiring certificate, a machine that is off in each
 //! window, one with a window of its own, and each [`calendar::Defect`]. The images rename a unit each month, and some
 //! spoil data for good. The owner types each command that a post (a message of the alerts) names. A storm is four days
-//! in which these overlap. `scenes` has short scripts on the same world.
+//! in which these overlap. In a year with [chores](chores::Chore), each machine has other units and a long soak, and the
+//! owner rolls back needlessly and repairs services. `scenes` has short scripts on the same world.
 //!
 //! After each event, four things must hold. At most one machine has run a change that fails within its trial. No change
 //! has cost etcd its quorum. No machine has begun an upgrade outside of its window unasked. On each machine, exactly
@@ -19,7 +20,7 @@
 //! Each lasting fault must be reported within ten minutes, once a day while it is open and not muted, and when it has
 //! ended. Each line of an alert must be true. At the end each machine must have the last good release and the last
 //! cluster.yaml. One more good release must then reach every machine within two windows, or else by a command that a
-//! post has named.
+//! post has named. `audit/progress.rs` checks after each window that no machine is passed over in silence.
 //!
 //! `YEAR_SEED` is the first seed. `YEARS` and `STORMS` are the numbers of runs. A failure prints its seed and its last
 //! `YEAR_EVENTS` events, and `--nocapture` shows the totals of each run.
@@ -29,6 +30,7 @@ mod audit;
 mod binary;
 mod boot;
 mod calendar;
+mod chores;
 mod command;
 mod configuration;
 mod harm;
@@ -69,6 +71,11 @@ fn a_year_of_ten_machines() {
 #[test]
 fn a_year_of_a_small_cluster() {
     seeds("YEARS", 1).for_each(|seed| World::new(seed, Calendar::year(seed, SMALL[seed as usize % SMALL.len()])).run());
+}
+
+#[test]
+fn a_year_with_chores() {
+    seeds("YEARS", 1).for_each(|seed| World::new(seed, Calendar::with_chores(seed)).run());
 }
 
 #[test]

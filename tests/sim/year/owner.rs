@@ -156,9 +156,10 @@ impl World {
 
     fn settings_text(&self, Values { ports, options, build }: &Values) -> String {
         let window = self.calendar.window.map(|it| format!(", window: '{it}', wait: {}s", self.calendar.wait_secs));
+        let soak = self.calendar.soak_secs;
         let mut lines = vec![
             "alerts: {url: 'https://alerts.example/topic', heartbeat: 'https://alerts.example/beat'}".to_owned(),
-            format!("upgrade: {{channel: 'https://files.example'{}}}", window.unwrap_or_default()),
+            format!("upgrade: {{channel: 'https://files.example', soak: {soak}s{}}}", window.unwrap_or_default()),
             format!("firewall: {{allow: {ports:?}}}"),
         ];
 

@@ -10,7 +10,6 @@ use clusteros_init::upkeep::upgrade::soak::Soak;
 use clusteros_init::upkeep::upgrade::{Baseline, BootEntry, UpgradeStatus, Version};
 
 use crate::audit::Cause;
-use crate::health::OWN_UNITS;
 use crate::machine::{NAMES, index};
 use crate::release::Flaw;
 use crate::world::{Timer, World};
@@ -20,6 +19,9 @@ impl World {
     pub fn ask(&mut self, from: usize, to: usize, run: &str, act: RemoteAction) -> Option<Report> {
         if !self.reaches(from, to) {
             return None;
+        }
+        if let RemoteAction::Share(_) = act {
+            return self.share(from, to);
         }
         let request = Request { run: run.to_owned(), act, is_unattended: true, ignores_window: self.is_attended };
         let now = self.unix_time();
@@ -117,7 +119,7 @@ impl World {
         self.log(NAMES[at], format_args!("has installed {version}; expects pods: {}", kubernetes.is_some()));
         self.keep_flaw_visible(at, &version);
         let checks = self.run_checks(at, None).passed();
-        let own_units = Some(if self.shows(at, Flaw::DroppedUnits) { OwnUnits::default() } else { OWN_UNITS.clone() });
+        let own_units = Some(if self.shows(at, Flaw::DroppedUnits) { OwnUnits::default() } else { self.own_units(at) });
         let baseline = Baseline { kubernetes, own_units, ..Baseline::new(version.to_string(), checks, 1) };
         let (disk, system, agent) = self.machines[at].parts();
         let must_soak = !self.is_attended || self.orders_soak;

@@ -69,7 +69,10 @@ impl World {
         if objection.is_some() || self.take_lease(at, Reason::Image, Urgency::Routine).is_err() {
             return;
         }
+        self.boot_previous_image(at);
+    }
 
+    pub fn boot_previous_image(&mut self, at: usize) {
         let checks = self.run_checks(at, None).passed();
         let (disk, system) = self.machines[at].running();
         let previous = disk.entries.iter().map(|entry| entry.version.clone()).min().expect("an image");

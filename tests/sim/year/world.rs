@@ -119,6 +119,7 @@ impl World {
         };
         for at in world.all() {
             let mut machine = Machine { is_server: world.calendar.servers.contains(&at), ..Machine::default() };
+            machine.own_units = world.own_units(at);
             machine.disk.entries.push(BootEntry { version: version.clone(), tries_left: None });
             machine.disk.certificates = world.first_certificates(at);
             machine.disk.node_yaml = node_yaml(&[FIRST_KEY]);
@@ -264,6 +265,10 @@ impl World {
                 self.audit.upgrades.death = self.now;
             }
             Incident::Edit(edit) => self.edit_config(edit),
+            Incident::Chore(chore) => self.do_chore(chore),
+        }
+        if !matches!(incident, Incident::Release(_)) {
+            self.audit.progress.mishap.record(true, self.now);
         }
         if matches!(incident, Incident::Begins(_) | Incident::Ends(_) | Incident::Breaks(_, Defect::BlockedPort)) {
             self.audit.disturbed = self.now;

@@ -5,8 +5,8 @@ use std::time::Duration;
 use log::warn;
 use serde::{Deserialize, Serialize};
 
-use super::appliance_status;
 use super::image::RunningImage;
+use super::{appliance_status, upgrade_state};
 use crate::files::json::JsonFile;
 use crate::state::local_node;
 use crate::{Host, Paths, clock};
@@ -46,12 +46,23 @@ impl Record {
         if !matches!(self.soak.stage, Stage::Failed { .. }) {
             return None;
         }
-        self.soak.finding(&name_for_advice(paths), running, self.obstacle.as_deref(), clock::unix_time())
+        self.soak_for_advice(paths).finding(
+            &name_for_advice(paths),
+            running,
+            self.obstacle.as_deref(),
+            clock::unix_time(),
+        )
     }
 
     /// What follows from this machine's rollback.
     pub fn remedy(&self, paths: &Paths) -> String {
-        self.soak.remedy(&name_for_advice(paths))
+        self.soak_for_advice(paths).remedy(&name_for_advice(paths))
+    }
+
+    /// The soak, without a second try if the owner or a later release has blocked its version meanwhile.
+    fn soak_for_advice(&self, paths: &Paths) -> Soak {
+        let soak = self.soak.clone();
+        if upgrade_state::ledger(paths).ledger.bars(&soak.version) { soak.barred() } else { soak }
     }
 
     /// Stores it, and returns whether that has worked.

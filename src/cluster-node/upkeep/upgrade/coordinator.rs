@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::time::Duration;
 
+use crate::upgrade::ledger::Ledger;
 use crate::upgrade::rollout::{Phase, Plan, Progress, RemoteAction, Report, Target};
 use base::Error;
 use base::text::printable;
@@ -35,10 +36,14 @@ pub enum Action {
 /// The result that the coordinator expects of the present node.
 #[derive(Clone, Copy, Debug)]
 enum Step {
-    InstallRequested { requests: u32 },
+    InstallRequested {
+        requests: u32,
+    },
     Installing,
     RebootRequested,
     Rebooting,
+    /// The node is at rest with another image. Its ledger shows whether the owner has rolled it back.
+    LedgerRequested,
 }
 
 /// A rollout in progress. Times count from any fixed moment.
@@ -121,8 +126,11 @@ impl Coordinator {
 
         let name = &target.name;
         let cause = self.cause.insert(cause);
-        let message = format!("{name}: {cause}{not_begun}; correct that, and run the same command again to go on");
-        Action::End(Err(message.into()))
+        let remedy = match self.step {
+            Step::LedgerRequested => "the release is blocked: publish a corrected one",
+            _ => "correct that, and run the same command again to go on",
+        };
+        Action::End(Err(format!("{name}: {cause}{not_begun}; {remedy}").into()))
     }
 
     /// Begins with the node at `self.at`, or ends the rollout after the last one.
@@ -178,12 +186,26 @@ impl Coordinator {
                 if report.as_ref().is_some_and(|report| report.phase == Phase::Restarting) {
                     self.stop_time = now.saturating_sub(self.since).min(MAX_STOP_TIME);
                 }
-                let progress = report.map(|report| self.reboot_progress(now, target, &report));
-                if !self.is_done(now, progress, self.stop_time.max(DRAIN_TIMEOUT) + REBOOT_TIMEOUT)? {
-                    return Ok(Action::Poll(node));
+                let progress = report.as_ref().map(|report| self.reboot_progress(now, target, report));
+                if self.is_done(now, progress, self.stop_time.max(DRAIN_TIMEOUT) + REBOOT_TIMEOUT)? {
+                    return Ok(self.end_node(now, target));
                 }
 
-                Ok(self.end_node(now, target))
+                if report.is_some_and(|it| it.phase == Phase::Idle && !it.on_trial && it.version != Some(version)) {
+                    self.step = Step::LedgerRequested;
+                    return Ok(Action::Ask(node, RemoteAction::Share(Ledger::default())));
+                }
+                Ok(Action::Poll(node))
+            }
+            Step::LedgerRequested => {
+                if let Some(ledger) = report.and_then(|report| report.ledger)
+                    && version.parse().is_ok_and(|version| ledger.bars(&version))
+                {
+                    return Err(format!("it has rolled back from {version}").into());
+                }
+
+                self.step = Step::Rebooting;
+                Ok(Action::Poll(node))
             }
         }
     }
@@ -256,7 +278,7 @@ impl Coordinator {
 mod tests {
     use std::time::Duration;
 
-    use super::{Action, Coordinator, Phase, Plan, RemoteAction, Report, Target};
+    use super::{Action, Coordinator, Ledger, Phase, Plan, RemoteAction, Report, Target};
 
     /// A rollout of version 2 to the nodes `a` and `b`, and then to the coordinator `c` if `has_own`.
     struct Rollout {
@@ -293,6 +315,7 @@ mod tests {
         fn reboot(&mut self, node: &str) {
             self.reply(ask(node, RemoteAction::Restart), None);
             self.reply(ask(node, RemoteAction::Report), Some(running("1")));
+            self.reply(ask_for_ledger(node), Some(Report { ledger: Some(Ledger::default()), ..running("1") }));
             self.reply(poll(node), Some(Report { on_trial: true, ..running("2") }));
             self.reply(poll(node), Some(running("2")));
         }
@@ -309,6 +332,10 @@ mod tests {
 
     fn install(node: &str) -> Action {
         ask(node, RemoteAction::Install { version: "2".to_owned(), url: "http://c/".to_owned() })
+    }
+
+    fn ask_for_ledger(node: &str) -> Action {
+        ask(node, RemoteAction::Share(Ledger::default()))
     }
 
     fn poll(node: &str) -> Action {
@@ -334,7 +361,7 @@ mod tests {
 
             assert_eq!(rollout.action, end);
             let lines = rollout.coordinator.take_lines();
-            assert_eq!(lines[..2], ["a: 2 is installed (3 s)", "a: it runs 2, and is healthy (4 s)"]);
+            assert_eq!(lines[..2], ["a: 2 is installed (3 s)", "a: it runs 2, and is healthy (5 s)"]);
             let last_lines = if has_own { Vec::new() } else { vec!["done: 2 machines have 2"] };
             assert_eq!(lines[4..], last_lines);
         }
@@ -368,6 +395,21 @@ mod tests {
         rollout.reply(ask("a", RemoteAction::Restart), rolled_back());
         rollout.reply(ask("a", RemoteAction::Report), rolled_back());
         assert_eq!(rollout.failure(), "a: it has rolled back: the new image failed its trial boots; wg0; not begun: b");
+    }
+
+    #[test]
+    fn the_owners_rollback_ends_the_rollout_although_no_poll_has_seen_the_new_image() {
+        let mut ledger = Ledger::default();
+        ledger.bar("2".parse().unwrap());
+        let mut rollout = Rollout::new(false);
+        rollout.install("a");
+
+        rollout.reply(ask("a", RemoteAction::Restart), None);
+        rollout.reply(ask("a", RemoteAction::Report), Some(running("1")));
+        rollout.reply(ask_for_ledger("a"), Some(Report { ledger: Some(ledger), ..running("1") }));
+
+        let message = "a: it has rolled back from 2; not begun: b; the release is blocked: publish a corrected one";
+        assert_eq!(rollout.action, Action::End(Err(message.into())));
     }
 
     #[test]
@@ -431,6 +473,6 @@ mod tests {
         }
 
         assert_eq!(rollout.action, install("b"));
-        assert_eq!(rollout.coordinator.take_lines()[1..], ["a: moved (1 s)", "a: it runs 2, and is healthy (4 s)"]);
+        assert_eq!(rollout.coordinator.take_lines()[1..], ["a: moved (1 s)", "a: it runs 2, and is healthy (5 s)"]);
     }
 }

@@ -4,7 +4,7 @@
 //!
 //! Before its trial, an image records the checks that it is expected to keep passing, since it may end in a crash. If
 //! the image passes, the record is removed. Otherwise the machine watches each check after the rollback, and forgets
-//! those that pass.
+//! those that pass. A service that the owner stops is being repaired: it has neither recovered, nor is it given up.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,9 +12,12 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::checks::{Check, Results, known_checks};
+use crate::own_units::OwnUnits;
+use crate::unit_checks;
 use crate::upgrade::pod_evidence::Expectation;
 use crate::upgrade::{Baseline, Version};
 use findings::{Finding, Kind};
+use units::control::status::UnitStatus;
 
 /// The command by which the owner accepts the harm, so that trials no longer expect those checks.
 pub const GIVE_UP: &str = "rm /var/lib/cluster-os/upgrade-harm.json";
@@ -23,6 +26,8 @@ pub const GIVE_UP: &str = "rm /var/lib/cluster-os/upgrade-harm.json";
 const RECOVERY_TIME: Duration = Duration::from_secs(600);
 /// How long a check must fail to be reported. Most fail for a moment after a boot.
 const REPORT_DELAY: Duration = Duration::from_secs(30);
+/// How long a broken workload must have had no pod to count as given up. For a repair it is scaled to zero, too.
+const MAX_WORKLOAD_REPAIR: Duration = Duration::from_secs(86_400);
 /// The number of failed checks that the owner is told.
 const MAX_NAMED_FAULTS: usize = 4;
 const FINDING_KEY: &str = "harm";
@@ -48,18 +53,36 @@ pub struct Harm {
     probe_image: Option<String>,
 }
 
-/// For each check, whether it passes, and for how long it has had that result in this boot.
+/// One run of the checks that a failed release may have broken, and the units at that time.
+#[derive(Clone, Copy, Debug)]
+pub struct Look<'a> {
+    pub results: &'a Results,
+    pub units: &'a [UnitStatus],
+    pub own_units: &'a OwnUnits,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Outcome {
+    Passes,
+    Fails,
+    /// The owner has stopped its subject.
+    Stopped,
+    /// It is a broken workload, which has no pod here now.
+    Absent,
+}
+
+/// For each check, its outcome, and for how long it has had that in this boot.
 #[derive(Clone, Debug, Default)]
-pub struct Streaks(BTreeMap<Check, (bool, Duration)>);
+pub struct Streaks(BTreeMap<Check, (Outcome, Duration)>);
 
 impl Streaks {
-    /// Adds a result, and returns for how long the check has had it.
-    fn add(&mut self, check: &Check, passes: bool, elapsed: Duration) -> Duration {
+    /// Adds an outcome, and returns for how long the check has had it.
+    fn add(&mut self, check: &Check, outcome: Outcome, elapsed: Duration) -> Duration {
         let time = match self.0.get(check) {
-            Some((has_passed, time)) if *has_passed == passes => *time + elapsed,
+            Some((last, time)) if *last == outcome => *time + elapsed,
             _ => Duration::ZERO,
         };
-        self.0.insert(check.clone(), (passes, time));
+        self.0.insert(check.clone(), (outcome, time));
         time
     }
 }
@@ -134,22 +157,35 @@ impl Harm {
         &self.suspects
     }
 
-    /// Takes the `results` of the [suspects](Harm::suspects), `elapsed` after the last ones.
-    pub fn observe(&mut self, streaks: &mut Streaks, results: &Results, elapsed: Duration) {
+    /// Takes a `look` at the [suspects](Harm::suspects), `elapsed` after the last one. Returns the release to bar, if
+    /// the owner has given up something that it has broken.
+    pub fn observe(&mut self, streaks: &mut Streaks, look: Look<'_>, elapsed: Duration) -> Option<Version> {
+        let mut has_given_up = self.has_retired_unit(look);
+        let stopped = unit_checks::stopped_for_now(look.units);
+
         let mut faults = BTreeMap::new();
         for check in self.suspects.clone() {
-            let fault = results.0.get(&check).and_then(|result| result.as_ref().err());
-            let time = streaks.add(&check, fault.is_none(), elapsed);
+            let is_broken = self.broken.contains(&check);
+            let (outcome, fault) = match look.results.0.get(&check) {
+                _ if unit_checks::depends_on_any(&check, &stopped) => (Outcome::Stopped, "a unit is stopped"),
+                // Only a workload that was seen broken counts, since the drain before the rollback also takes pods away.
+                None if is_broken && matches!(check, Check::Workload(_)) => (Outcome::Absent, "a workload has no pod"),
+                Some(Err(fault)) => (Outcome::Fails, fault.text.as_str()),
+                Some(Ok(())) | None => (Outcome::Passes, ""),
+            };
+            let time = streaks.add(&check, outcome, elapsed);
+
             // Such a check is cleared by its first pass: it is costly to repeat, or a later outage of another computer
             // would be blamed on the release.
             let needs_one_pass = check.is_costly() || check.depends_on_others();
-            match fault {
-                Some(fault) if time >= REPORT_DELAY || self.broken.contains(&check) => {
-                    faults.insert(check, fault.text.as_str());
-                }
-                None if time >= RECOVERY_TIME || needs_one_pass => {
+            match outcome {
+                Outcome::Absent if time >= MAX_WORKLOAD_REPAIR => {
+                    has_given_up = true;
                     self.suspects.remove(&check);
                 }
+                Outcome::Fails | Outcome::Stopped | Outcome::Absent if is_broken => _ = faults.insert(check, fault),
+                Outcome::Fails if time >= REPORT_DELAY => _ = faults.insert(check, fault),
+                Outcome::Passes if time >= RECOVERY_TIME || needs_one_pass => _ = self.suspects.remove(&check),
                 _ => {}
             }
         }
@@ -160,13 +196,19 @@ impl Harm {
             self.fault = Vec::from_iter(faults.values().copied().take(MAX_NAMED_FAULTS)).join(", and ");
             self.broken = faults.into_keys().collect();
         }
+        has_given_up.then(|| self.since.clone())
     }
 
-    /// Forgets the checks that have none of these `results`: the owner has turned their subjects off.
-    pub fn forget_excused(&mut self, results: &Results) {
+    /// Before an install, forgets the checks that have no result, because the owner has turned their subjects off for
+    /// good. Returns the release to bar, as [`Harm::observe`] does.
+    pub fn forget_excused(&mut self, look: Look<'_>) -> Option<Version> {
+        let has_given_up = self.has_retired_unit(look);
+        let stopped = unit_checks::stopped_for_now(look.units);
+
         for checks in [&mut self.suspects, &mut self.broken, &mut self.causes] {
-            checks.retain(|check| results.0.contains_key(check));
+            checks.retain(|check| look.results.0.contains_key(check) || unit_checks::depends_on_any(check, &stopped));
         }
+        has_given_up.then(|| self.since.clone())
     }
 
     /// Whether something still fails.
@@ -180,24 +222,13 @@ impl Harm {
         self.is_lasting().then_some(&self.since)
     }
 
-    /// Like [`Harm::culprit`], if the owner has removed what fails: a unit that `is_turned_off`, or a workload without
-    /// `results`.
-    pub fn culprit_by(&self, results: &Results, is_turned_off: impl Fn(&str) -> bool) -> Option<&Version> {
-        let has_given_up = self.suspects.iter().any(|check| self.is_given_up(check, results, &is_turned_off));
-        has_given_up.then_some(&self.since)
-    }
-
-    /// Whether `check` has failed, and the owner has removed its unit or workload.
-    fn is_given_up(&self, check: &Check, results: &Results, is_turned_off: impl Fn(&str) -> bool) -> bool {
-        match check {
-            Check::Unit(name) => {
-                let is_cause = self.version == self.since && self.causes.contains(check);
-                (self.broken.contains(check) || is_cause) && is_turned_off(name)
-            }
-            // Only a workload that was seen broken counts, since the drain before the rollback also takes pods away.
-            Check::Workload(_) => self.broken.contains(check) && !results.0.contains_key(check),
-            _ => false,
-        }
+    /// Whether the owner has removed or disabled a unit that has failed.
+    fn has_retired_unit(&self, look: Look<'_>) -> bool {
+        self.suspects.iter().any(|check| {
+            let Check::Unit(name) = check else { return false };
+            let is_cause = self.version == self.since && self.causes.contains(check);
+            (self.broken.contains(check) || is_cause) && unit_checks::is_retired(name, look.units, look.own_units)
+        })
     }
 
     /// Tells the owner what still fails.
@@ -206,7 +237,9 @@ impl Harm {
             return None;
         }
         let text = format!("what worked before {} still fails: {}", self.since, self.fault);
-        let remedy = format!("no release passes on this machine until you repair that, or give it up with '{GIVE_UP}'");
+        let remedy = format!(
+            "no release passes here, and the other machines wait, until you repair that, or give it up with '{GIVE_UP}'"
+        );
         Some(Finding::warning(Kind::Upgrade, FINDING_KEY, text, remedy))
     }
 
@@ -223,7 +256,9 @@ pub(crate) fn is_finding(finding: &Finding) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::{Baseline, Check, Duration, Expectation, Finding, Harm, Kind, Results, Streaks, Version};
+    use super::{Baseline, Check, Duration, Expectation, Finding, Harm, Kind, Look, OwnUnits, Results, Streaks};
+    use super::{UnitStatus, Version};
+    use units::unit::{Reason, UnitState};
 
     const MINUTE: Duration = Duration::from_secs(60);
 
@@ -240,13 +275,23 @@ mod tests {
         Harm::possible(&version(2), &Baseline::new("2".to_owned(), [unit("web"), unit("db")].into(), 1), None)
     }
 
+    fn web(state: UnitState, reason: Option<Reason>) -> UnitStatus {
+        UnitStatus { name: "web".to_owned(), state, reason, ..UnitStatus::default() }
+    }
+
+    fn failure() -> Finding {
+        Finding::warning(Kind::Unit, "web", "web fails", "")
+    }
+
     /// Observes once a minute. `db` always works.
     fn watch(harm: &mut Harm, minutes: u32, web_works: impl Fn(u32) -> bool) {
         let mut streaks = Streaks::default();
+        let units = [web(UnitState::Up, None)];
         for minute in 0..minutes {
-            let web =
-                if web_works(minute) { Ok(()) } else { Err(Finding::warning(Kind::Unit, "web", "web fails", "")) };
-            harm.observe(&mut streaks, &Results([(unit("web"), web), (unit("db"), Ok(()))].into()), MINUTE);
+            let web = if web_works(minute) { Ok(()) } else { Err(failure()) };
+            let results = Results([(unit("web"), web), (unit("db"), Ok(()))].into());
+            let look = Look { results: &results, units: &units, own_units: &OwnUnits::default() };
+            assert_eq!(harm.observe(&mut streaks, look, MINUTE), None);
         }
     }
 
@@ -276,16 +321,55 @@ mod tests {
     }
 
     #[test]
-    fn what_the_owner_has_turned_off_bars_its_release_and_is_forgotten() {
+    fn a_unit_that_the_owner_removes_or_disables_bars_its_release_and_is_forgotten() {
+        let own_units = OwnUnits::parse(["unit.web.enabled = false"]);
+        for units in [vec![], vec![web(UnitState::Off, Some(Reason::Disabled))]] {
+            let mut harm = after_failure();
+            harm.blame([unit("web")]);
+            watch(&mut harm, 11, |_| false);
+            let look = Look { results: &Results::default(), units: &units, own_units: &own_units };
+
+            assert_eq!(harm.clone().observe(&mut Streaks::default(), look, MINUTE), Some(version(2)));
+            assert_eq!(harm.forget_excused(look), Some(version(2)));
+            assert_eq!(harm.finding(), None);
+            assert_eq!(harm.expected(&version(2)), [].into());
+        }
+    }
+
+    #[test]
+    fn a_stopped_unit_has_neither_recovered_nor_is_it_given_up() {
         let mut harm = after_failure();
         harm.blame([unit("web")]);
         watch(&mut harm, 11, |_| false);
-        assert_eq!(harm.culprit_by(&Results::default(), |name| name == "db"), None);
-        assert_eq!(harm.culprit_by(&Results::default(), |name| name == "web"), Some(&version(2)));
-        harm.forget_excused(&Results::default());
+        let before = harm.clone();
+        let units = [web(UnitState::Off, Some(Reason::Idle))];
+        let look = Look { results: &Results::default(), units: &units, own_units: &OwnUnits::default() };
 
-        assert_eq!(harm.finding(), None);
-        assert_eq!(harm.expected(&version(2)), [].into());
+        let mut streaks = Streaks::default();
+        for _ in 0..3 {
+            assert_eq!(harm.observe(&mut streaks, look, 24 * 60 * MINUTE), None);
+        }
+        assert_eq!(harm.forget_excused(look), None);
+        assert_eq!(harm, before);
+    }
+
+    #[test]
+    fn a_workload_without_pods_is_given_up_only_after_a_day() {
+        let workload = Check::Workload("db".to_owned());
+        let mut harm = Harm::possible(&version(2), &Baseline::new("2".to_owned(), [workload.clone()].into(), 1), None);
+        let mut streaks = Streaks::default();
+        let mut observe = |results: &Results, hours: u32| {
+            let look = Look { results, units: &[], own_units: &OwnUnits::default() };
+            let culprit = harm.observe(&mut streaks, look, hours * 60 * MINUTE);
+            (culprit, harm.finding().is_some())
+        };
+        let failing = Results([(workload, Err(failure()))].into());
+        observe(&failing, 1);
+        assert_eq!(observe(&failing, 1), (None, true));
+
+        assert_eq!(observe(&Results::default(), 1), (None, true));
+        assert_eq!(observe(&Results::default(), 23), (None, true));
+        assert_eq!(observe(&Results::default(), 1), (Some(version(2)), false));
     }
 
     #[test]

@@ -46,7 +46,8 @@ pub use signers::TrustedKeys;
 pub use status::UpgradeStatus;
 pub use version::Version;
 
-/// The command that installs the release of the channel, in spite of `wait`, the window and a bar.
+/// The command that installs the release of the channel, in spite of `wait`, the window and a bar. It risks all
+/// machines at once, so advice names [`install_only`].
 pub const INSTALL_NOW: &str = "node-agent upgrade --channel --now";
 
 /// The command that installs the release on one machine only, which then soaks it.

@@ -417,6 +417,7 @@ struct Candidate {
     /// Whether it runs no pods.
     is_idle: bool,
     fitness: Fitness,
+    running: Option<Version>,
 }
 
 /// A member other than `own` that coordinates a rollout.
@@ -431,10 +432,12 @@ fn other_coordinator<'a>(own: &str, members: &'a [(String, MemberState)]) -> Opt
 /// No owner watches, so each untested file goes first to the machine that can best show a fault. An agent is preferred,
 /// because a failure costs least there.
 fn channel_order(mut waiting: Vec<Candidate>, mut tested: BTreeSet<usize>, done: &[Target]) -> Vec<Target> {
-    // A harmed machine does not test a file that another machine has already.
-    let is_last = |it: &Candidate| it.fitness == Fitness::Harmed && done.iter().any(|done| done.file == it.target.file);
+    // Once a machine has a file, only a machine with pods and without harm can add to its test.
+    let adds_nothing = |it: &Candidate| {
+        (it.fitness == Fitness::Harmed || it.is_idle) && done.iter().any(|done| done.file == it.target.file)
+    };
 
-    let mut by_fitness = Vec::from_iter(waiting.iter().filter(|it| it.fitness != Fitness::Broken && !is_last(it)));
+    let mut by_fitness = Vec::from_iter(waiting.iter().filter(|it| it.fitness != Fitness::Broken && !adds_nothing(it)));
     by_fitness.sort_by_key(|it| (it.fitness, it.is_idle, !it.is_agent));
 
     // The first machine for each untested file tests that file.
@@ -445,9 +448,10 @@ fn channel_order(mut waiting: Vec<Candidate>, mut tested: BTreeSet<usize>, done:
         }
     }
 
-    // Harmed machines go last: they fail any release, and would keep a tested one from the others.
+    // Harmed machines go last: they fail any release, and would keep a tested one from the others. Otherwise the oldest
+    // image goes first, so that a window which is too short for all does not always close before the same machine.
     waiting.retain(|it| !order.contains(&it.target));
-    waiting.sort_by_key(|it| (it.fitness == Fitness::Harmed, it.is_agent, it.fitness));
+    waiting.sort_by_cached_key(|it| (it.fitness == Fitness::Harmed, it.running.clone(), it.is_agent, it.fitness));
     order.extend(waiting.into_iter().map(|it| it.target));
     order
 }
@@ -550,6 +554,7 @@ impl Plan {
                 is_agent: !report.is_server,
                 is_idle: !runs_pods,
                 fitness: report.fitness,
+                running: running.parse().ok(),
             });
         }
 
@@ -829,7 +834,22 @@ mod tests {
         };
 
         assert_eq!(order("1"), "daecb");
-        assert_eq!(order("2"), "cabd");
+        assert_eq!(order("2"), "acbd");
+    }
+
+    #[test]
+    fn after_the_first_machine_the_oldest_image_goes_next() {
+        for kubernetes in [None, Some("name".to_owned())] {
+            let order = |versions: [&str; 3]| {
+                let [a, b, c] = versions.map(|version| Report { kubernetes: kubernetes.clone(), ..node(version) });
+                let all = members(&[("a", a), ("b", b), ("c", c)]);
+                let plan = Plan::new("c", &all, &[file("x86_64", "11")], &[]).unwrap();
+                String::from_iter(plan.order.into_iter().map(|target| target.name))
+            };
+
+            assert_eq!(order(["10", "10", "9"]), "acb");
+            assert_eq!(order(["11", "10", "9"]), "cb");
+        }
     }
 
     #[test]

@@ -151,6 +151,21 @@ impl Soak {
         matches!(self.stage, Stage::Installed | Stage::Running { .. })
     }
 
+    /// Whether a rollback from the image `running` blames that image for what fails afterwards. An image that has
+    /// passed its soak, or had none, is not blamed: what broke later may have any cause.
+    pub fn suspects(&self, running: &Version) -> bool {
+        self.version == *running && self.stage != Stage::Passed
+    }
+
+    /// The state if the ledger bars the version, so that a failure gets no second try.
+    #[must_use]
+    pub fn barred(mut self) -> Soak {
+        if let Stage::Failed { is_final, .. } = &mut self.stage {
+            *is_final = true;
+        }
+        self
+    }
+
     /// Whether the version belongs into the ledger's barred ones.
     pub fn bars(&self) -> bool {
         matches!(self.stage, Stage::Failed { is_final: true, .. })
@@ -237,7 +252,7 @@ impl Soak {
     /// What follows from the rollback of the machine `node`.
     pub fn remedy(&self, node: &str) -> String {
         if self.is_excused() {
-            "the cause may be another, so this machine tries once more after a day".to_owned()
+            "the cause may be another, so this machine tries once more after a day, if all works again".to_owned()
         } else {
             format!("the release is blocked: publish a corrected one, or insist with '{}'", install_only(node))
         }
@@ -321,6 +336,7 @@ mod tests {
             assert!(matches!(found, Some(Standing::Retry(_))), "{found:?}");
             assert!(!soak.bars(), "{soak:?}");
             assert!(soak.remedy("pc1").contains("once more"), "{}", soak.remedy("pc1"));
+            assert!(soak.clone().barred().remedy("pc1").contains("is blocked"), "{soak:?}");
 
             let mut soak = installed(Some(&soak));
             fail(&mut soak);

@@ -9,13 +9,12 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::upgrade::INSTALL_NOW;
-use crate::upgrade::Version;
 use crate::upgrade::ledger::{Attempt, Ledger};
 use crate::upgrade::manifest::Claim;
 use crate::upgrade::releases::Release;
 use crate::upgrade::rollout::{Fitness, MemberState, Plan, Report, Target};
 use crate::upgrade::soak::Standing;
+use crate::upgrade::{Version, install_only};
 use base::UnixTime;
 
 /// How long a member must have been away or unhealthy before a rollout goes on without it. A reboot takes less.
@@ -304,7 +303,8 @@ impl Troubles {
             return Choice::Done;
         }
         let due = || survey.lacking(release).filter(|(name, _)| is_due(name));
-        if due().next().is_none() || open.is_some_and(|attempt| !is_due(&attempt.node)) {
+        let Some((oldest, _)) = due().min_by_key(|(_, report)| running(report)) else { return Choice::Closed };
+        if open.is_some_and(|attempt| !is_due(&attempt.node)) {
             return Choice::Closed;
         }
 
@@ -331,7 +331,8 @@ impl Troubles {
         if may_have_rival && !survey.has_majority() {
             let away = Vec::from_iter(survey.away().map(String::as_str)).join(", ");
             return Choice::Blocked(format!(
-                "half of the members or more are missing: {away}; start or remove them, or type '{INSTALL_NOW}'"
+                "half of the members or more are missing: {away}; start or remove them, or type '{}'",
+                install_only(oldest)
             ));
         }
 
@@ -370,8 +371,8 @@ impl Troubles {
                 let without: String = survey.away().chain(down).map(|name| format!(" --without {name}")).collect();
                 format!(
                     "Kubernetes cannot spare this server; have three healthy servers, or else it is upgraded after \
-                     {SPARE_SERVER_TIMEOUT_DAYS} days or by '{INSTALL_NOW}{without}', which stops the API for some \
-                     minutes"
+                     {SPARE_SERVER_TIMEOUT_DAYS} days or by '{}{without}', which stops the API for some minutes",
+                    install_only(&target.name)
                 )
             } else {
                 let was_healthy = report.problem.is_none();

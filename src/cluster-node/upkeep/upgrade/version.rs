@@ -8,7 +8,6 @@ use std::str::FromStr;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use tz::UtcDateTime;
 
-use crate::upgrade::INSTALL_NOW;
 use base::UnixTime;
 
 /// Maximum length. The version is part of file names.
@@ -46,7 +45,7 @@ impl Version {
         }
         Some(format!(
             "the image {self} is {days} days old: it lacks the security fixes since, unless the clock is wrong; \
-             install a newer one with 'node-agent upgrade', or from a channel with '{INSTALL_NOW}'"
+             install a newer one with 'node-agent upgrade', or follow a channel"
         ))
     }
 

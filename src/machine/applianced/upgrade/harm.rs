@@ -9,10 +9,10 @@ use log::warn;
 use node::machine::own_units;
 use node::machine::upgrade_state::{harm, record_rollback, store_harm, stored_baseline};
 use node::{Paths, supervisor};
-use upkeep::checks::{Check, Results};
-use upkeep::unit_checks;
+use units::control::status::UnitStatus;
+use upkeep::checks::Check;
 use upkeep::upgrade::Version;
-use upkeep::upgrade::harm::{Harm, Streaks};
+use upkeep::upgrade::harm::{Harm, Look, Streaks};
 
 /// The pause between two runs of the checks.
 const PAUSE: Duration = Duration::from_secs(10);
@@ -27,14 +27,16 @@ pub(super) fn record(paths: &Paths, running: &Version, failed: impl IntoIterator
     }
 }
 
-/// Before the install of `version`, drops the suspected checks of what the owner has turned off. This cannot wait for
-/// the boot of `version`, which would start a stopped unit again.
+/// Before the install of `version`, drops the suspected checks of what the owner has turned off.
 pub(super) fn forget_excused(paths: &Paths, version: &Version) {
     let Some(mut harm) = harm(paths) else { return };
     let results = health::checks::run(paths, Some(&harm.expected(version)));
-    block_if_turned_off(paths, &harm, &results);
+    let Some(units) = running_units() else { return };
 
-    harm.forget_excused(&results);
+    let look = Look { results: &results, units: &units, own_units: &own_units::present(paths) };
+    if let Some(culprit) = harm.forget_excused(look) {
+        record_rollback(paths, &culprit);
+    }
     store_harm(paths, &harm);
 }
 
@@ -45,15 +47,15 @@ pub(super) fn watch(paths: &Paths) {
 
     while let Some(before) = harm(paths).filter(|harm| !harm.suspects().is_empty()) {
         let mut results = health::checks::run(paths, Some(before.suspects()));
-        // A shutdown stops the units too.
-        if supervisor::is_shutting_down() {
-            return;
-        }
-        block_if_turned_off(paths, &before, &results);
-
         results.excuse_mistakes(false);
+
         let mut after = before.clone();
-        after.observe(&mut streaks, &results, last.elapsed());
+        if let Some(units) = running_units() {
+            let look = Look { results: &results, units: &units, own_units: &own_units::present(paths) };
+            if let Some(culprit) = after.observe(&mut streaks, look, last.elapsed()) {
+                record_rollback(paths, &culprit);
+            }
+        }
         last = Instant::now();
 
         // The owner or an install may have changed the file during the checks.
@@ -76,16 +78,7 @@ pub(super) fn watch(paths: &Paths) {
     }
 }
 
-/// Blocks the failed release if the owner has turned off a unit that it may have broken.
-fn block_if_turned_off(paths: &Paths, harm: &Harm, results: &Results) {
-    if let Some(culprit) = harm.culprit_by(results, |name| is_turned_off(paths, name)) {
-        record_rollback(paths, culprit);
-    }
-}
-
-/// Whether the owner has stopped, disabled or removed the unit `name`.
-fn is_turned_off(paths: &Paths, name: &str) -> bool {
-    let Some(status) = supervisor::status().filter(|status| status.goal.is_none()) else { return false };
-    let is_removed = status.units.iter().all(|unit| unit.name != name);
-    is_removed || unit_checks::stopped_by_owner(&status.units, &own_units::present(paths)).contains(name)
+/// The units; `None` during a shutdown, which stops them, or if PID 1 has no status.
+fn running_units() -> Option<Vec<UnitStatus>> {
+    supervisor::status().filter(|status| status.goal.is_none()).map(|status| status.units)
 }

@@ -14,7 +14,7 @@ use base::logging::reason;
 use base::text::printable;
 use config::NodeYaml;
 use node::machine::image::{NOT_AN_APPLIANCE, RunningImage};
-use node::machine::{appliance_status, upgrade_state};
+use node::machine::{appliance_status, soak_state, upgrade_state};
 use node::{Failure, Paths, print_text, supervisor};
 use upkeep::upgrade::boot_loader::{BootLoader, Part};
 use upkeep::upgrade::esp::{EspFacts, Rollback};
@@ -103,7 +103,9 @@ fn roll_back(paths: &Paths, caller: Caller) -> Result<(), Failure> {
     let adds_no_arguments =
         content.is_some_and(|content| NodeYaml::parse(&content).config.added_arguments().is_empty());
     let plan = facts.try_again(&running, &previous, if adds_no_arguments { &[] } else { &facts.arguments });
-    harm::record(paths, &running, None);
+    if soak_state::FILE.intact(paths).is_some_and(|record| record.soak.suspects(&running)) {
+        harm::record(paths, &running, None);
+    }
     health::store_baseline(paths, &Baseline { is_rollback: true, ..health::present(paths, &previous) });
     if caller == Caller::Owner {
         upgrade_state::record_rollback(paths, &running);

@@ -169,9 +169,11 @@ fn a_release_that_has_spoilt_data_is_barred_when_the_owner_gives_that_up() {
 }
 
 #[test]
-fn a_release_that_has_spoilt_data_is_barred_when_the_owner_stops_the_service() {
+fn a_release_that_has_spoilt_data_is_barred_when_the_owner_disables_the_service() {
     need!(no_machines());
-    assert_bars_spoiling_release("initctl stop web");
+    assert_bars_spoiling_release(
+        "printf '\\nunit.web.enabled = false\\n' >>/config/units.d/own.toml && initctl reload",
+    );
 }
 
 /// Lets a release damage the data of a service, and checks that the owner's `command` bars that release.

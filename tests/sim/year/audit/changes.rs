@@ -14,8 +14,6 @@ use crate::calendar::{DAY, Defect, HOUR, MACHINES, MINUTE, Machines, Outage, STA
 use crate::machine::NAMES;
 use crate::world::World;
 
-/// The default of `upgrade.soak`. A flaw that shows later is beyond any trial.
-const SOAK_SECS: u64 = 30 * MINUTE;
 /// The time in which a machine leaves a failing change, and the owner hears of it, if nothing else is wrong.
 const MAX_FAILING_SECS: u64 = HOUR;
 /// How long a machine that has granted the lease waits for its silent holder.
@@ -100,6 +98,7 @@ impl World {
             machine.flaw.is_some()
                 || is_failed_server
                 || self.is_service_crashing(at)
+                || self.is_service_stopped(at)
                 || self.has(at, Defect::BlockedPort)
                 || self.has_unwritable_disk(at)
         };
@@ -139,7 +138,7 @@ impl World {
         let mut all = Vec::new();
         if let Some(image) = &machine.image
             && let Some((_, shows_after_secs)) = self.flaw_of(at, image)
-            && shows_after_secs < SOAK_SECS
+            && shows_after_secs < self.calendar.soak_secs
         {
             all.push(Bad::Image(image.clone()));
         }
@@ -300,6 +299,7 @@ impl World {
         let is_overdue = !changes.spare.was_true_since(self.now - 30 * DAY);
         let is_allowed = match cause {
             _ if servers == 1 => true,
+            Cause::Upgrade | Cause::FailedBoot if self.audit.upgrades.has_consent[at] => true,
             Cause::Upgrade => is_overdue || self.is_attended,
             // Gossip needs a moment to miss a server.
             Cause::FailedBoot => is_overdue || self.uptime(at) >= SPARE_WAIT_SECS || self.audit.disturbed >= lately,

@@ -217,7 +217,7 @@ impl World {
             }
             Matter::K3sUnit => plain(self.is_k3s_crashing(at)),
             Matter::Soak => possible(machine.flaw.is_some() || self.may_have_failed(at)),
-            Matter::Harm => possible(self.may_be_harmed(at)),
+            Matter::Harm => Truth { may_report_end: !self.is_service_stopped(at), ..possible(self.may_be_harmed(at)) },
             Matter::Ssh => plain(matches!(machine.flaw, Some(Flaw::FailedSsh | Flaw::CrashingSsh))),
             Matter::Service => plain(self.is_service_crashing(at) && has_units && !self.shows(at, Flaw::DisabledUnit)),
             Matter::Job => plain(self.has(at, Defect::FailingJob) && has_units),

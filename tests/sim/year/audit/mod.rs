@@ -5,6 +5,7 @@
 mod changes;
 mod fault;
 mod machines;
+mod progress;
 mod upgrades;
 
 use std::collections::BTreeMap;
@@ -12,6 +13,7 @@ use std::ops::Range;
 
 use clusteros_init::cluster::alerts::journal::News;
 use clusteros_init::cluster::alerts::post::Post;
+use clusteros_init::upkeep::upgrade::INSTALL_NOW;
 
 use crate::calendar::{DAY, Defect, HOUR, Incident, LAST_PERIODS, MACHINES, MINUTE, Machines, START, includes};
 use crate::machine::NAMES;
@@ -21,6 +23,8 @@ pub use changes::Cause;
 use changes::Changes;
 use fault::{Debt, Fault, Last};
 use machines::{Matter, Record};
+use progress::Progress;
+pub use progress::concerns_all;
 use upgrades::Upgrades;
 
 /// The owner must know of a fault or a rollback after this time.
@@ -63,6 +67,7 @@ pub struct Audit {
     pub machines: [Record; MACHINES],
     pub upgrades: Upgrades,
     pub changes: Changes,
+    pub progress: Progress,
     /// The fault that agents have no server.
     servers: Fault,
     heartbeat: Debt,
@@ -120,6 +125,7 @@ impl World {
         // Long after an event the truth changes only at a full hour, and each post is checked when it comes.
         self.audit.due = if now < self.changed + MAX_DELAY_SECS { now + MINUTE } else { now - now % HOUR + HOUR };
         self.audit_changes(&network);
+        self.record_mishaps();
         if self.audit.skips_alerts {
             return;
         }
@@ -171,6 +177,8 @@ impl World {
         }
 
         for item in &post.items {
+            let is_bare = item.text.split('\'').any(|it| it.starts_with(INSTALL_NOW) && !it.contains("--only"));
+            assert!(!is_bare, "advice that risks all machines: {item:?}");
             *self.audit.lines.entry(item.news).or_default() += 1;
             let is_true =
                 self.audit_machine_line(sender, item).unwrap_or_else(|| self.audit_upgrade_line(sender, item));
@@ -180,7 +188,8 @@ impl World {
 
     /// Checks that the machines have caught up in the last periods, which have had no new fault.
     pub fn audit_calm(&self) {
-        let (good, _) = self.releases.iter().rfind(|(_, (quality, _))| *quality == Quality::Good).expect("a release");
+        let good = self.releases.iter().rev().filter(|(_, (quality, _))| *quality == Quality::Good);
+        let good = good.map(|(version, _)| version).nth(self.needed_windows() - 1).expect("a release");
         // A storm is too short for the upgrade of servers without a spare.
         let must_wait = self.calendar.is_storm && self.calendar.servers.len() == 2;
 
@@ -203,10 +212,14 @@ impl World {
                 break;
             }
 
-            // One command may upgrade all machines, so one post may stand for several.
             let command = before.iter().find_map(|at| self.advised_command(*at));
             self.type_command(&command.unwrap_or_else(|| panic!("{before:?} lack a release, without a post")));
             assert_ne!(lacking(self), before, "the command has not worked");
+
+            // A command takes one machine. The next window takes the others, or a post says what they wait for.
+            if lacking(self).iter().any(|at| self.advised_command(*at).is_none()) {
+                self.pass(self.calendar.period_secs);
+            }
         }
         self.pass(3 * HOUR);
     }

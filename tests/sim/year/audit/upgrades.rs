@@ -40,6 +40,12 @@ pub struct Upgrades {
     turns: [u64; MACHINES],
     /// The machines that have rebooted into each release.
     pub tried: BTreeMap<Version, BTreeSet<usize>>,
+    /// The releases that have failed by a fault that the owner has repaired since.
+    pub repaired: BTreeSet<Version>,
+    /// Whether the owner has rolled each machine back since its last turn.
+    pub is_back_by_command: [bool; MACHINES],
+    /// Whether the owner's command for each machine's last turn has accepted an outage of etcd. That covers its way back.
+    pub has_consent: [bool; MACHINES],
     /// The releases that were posted as done.
     done: BTreeSet<Version>,
     /// The fault that a rollout is blocked. It is present while any machine has a fault that can block one.
@@ -129,6 +135,9 @@ impl World {
                 upgrades.done.insert(version(name));
                 let upgraded = BTreeSet::from_iter(upgrades.tried.range(version(name)..).flat_map(|(_, it)| it));
                 !matches!(self.releases[&version(name)].0, Quality::Broken(_)) && upgraded.len() == self.calendar.size
+            }
+            (News::Event, Kind::Upgrade, ["stopped", name]) => {
+                upgrades.tried.contains_key(&version(name)) && !upgrades.repaired.contains(&version(name))
             }
             (news, Kind::Upgrade, [key]) if let Some(name) = key.strip_prefix("behind/") => {
                 let images = self.machines.iter().map(|machine| &machine.image);
@@ -221,6 +230,8 @@ impl World {
     pub fn record_turn(&mut self, Attempt { node, version, .. }: &Attempt) {
         self.audit.upgrades.last_turns.insert(version.clone(), (index(node), self.now));
         self.audit.upgrades.turns[index(node)] = self.now;
+        self.audit.upgrades.is_back_by_command[index(node)] = false;
+        self.audit.upgrades.has_consent[index(node)] = false;
     }
 
     /// Checks a reboot into a new image.
@@ -240,6 +251,9 @@ impl World {
 
     /// Whether a machine has left a release, and lacks something that such a release may have broken.
     pub(super) fn may_be_harmed(&self, at: usize) -> bool {
+        if self.audit.upgrades.is_back_by_command[at] {
+            return false;
+        }
         let is_troubled = self.audit.changes.trouble.was_true_since(self.now - MINUTE) || !self.is_ready(at);
         is_troubled && (self.audit.upgrades.rollbacks.keys().any(|(it, _)| *it == at) || self.may_have_failed(at))
     }
@@ -254,6 +268,9 @@ impl World {
         self.follow_kept_image(at, version, is_trial);
 
         let Some(last) = self.machines[at].image.clone().filter(|last| last != version) else { return };
+        if self.audit.upgrades.is_back_by_command[at] {
+            return;
+        }
         if *version < last || !is_trial {
             assert!(self.flaw_of(at, &last).is_some() || self.may_have_failed(at), "a good image is rolled back");
             let rollback = self.audit.upgrades.rollbacks.entry((at, last)).or_default();

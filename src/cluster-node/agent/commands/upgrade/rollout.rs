@@ -217,7 +217,8 @@ impl Rollout<'_> {
             }
             let printed = lines.into_iter().try_for_each(|line| print_line(&line));
             // If the terminal has gone, the rollout still waits for the current node. It stops before its next change.
-            let goes_on_without_terminal = matches!(action, Action::Ask(_, RemoteAction::Report) | Action::Poll(_));
+            let goes_on_without_terminal =
+                matches!(action, Action::Ask(_, RemoteAction::Report | RemoteAction::Share(_)) | Action::Poll(_));
             if !goes_on_without_terminal {
                 printed?;
             }

@@ -122,6 +122,11 @@ impl Fleet {
         self.0.iter().filter(|(_, machine)| !machine.has(release)).map(|(name, _)| name.as_str())
     }
 
+    /// The machine with the oldest image of those that lack `release`.
+    pub fn oldest_lacking(&self, release: &Release) -> Option<&str> {
+        self.lacking(release).min_by_key(|name| self.version_of(name))
+    }
+
     /// Whether a machine has `release`, and no result is awaited.
     pub fn has_proven(&self, release: &Release, ledger: &Ledger) -> bool {
         ledger.open_attempt().is_none() && self.0.values().any(|machine| machine.has(release))

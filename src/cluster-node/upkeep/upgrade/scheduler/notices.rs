@@ -8,9 +8,9 @@ use serde::{Deserialize, Serialize};
 use super::fleet::{Fleet, Rollout};
 use super::{PollError, Scheduler, Settings};
 use crate::backup::date;
+use crate::upgrade::install_only;
 use crate::upgrade::ledger::{Attempt, Ledger};
 use crate::upgrade::releases::Release;
-use crate::upgrade::{INSTALL_NOW, install_only};
 use base::UnixTime;
 use findings::{Finding, Kind, Severity};
 
@@ -126,14 +126,23 @@ impl Scheduler {
             (Rollout::Done(count), Some(_)) if self.has_window(settings) => {
                 event("done", format!("the upgrade to {name} is done: {count} of {count} machines have it"), "")
             }
-            (Rollout::Barred, Some(attempt)) if self.fleet.version_of(&attempt.node).is_none() => {
-                let text = format!("the upgrade to {name} has stopped: {} was removed while it tried it", attempt.node);
+            (Rollout::Barred, attempt) => {
+                let cause = match attempt.filter(|attempt| self.fleet.version_of(&attempt.node).is_none()) {
+                    Some(attempt) => format!("{} was removed while it tried it", attempt.node),
+                    None => "a machine has left it".to_owned(),
+                };
+                let text = format!("the upgrade to {name} has stopped, and no machine takes it: {cause}");
                 let command = self.command_to_insist(release, ledger);
                 event("stopped", text, &format!("publish a later release, or insist with '{command}'"))
             }
-            (Rollout::Waiting(_), None) if !self.has_window(settings) => {
-                let remedy = format!("set upgrade.window, or type '{INSTALL_NOW}'");
-                event("available", format!("{name} is available"), &remedy)
+            (Rollout::Waiting(_), attempt) if !self.has_window(settings) => {
+                let next = self.fleet.oldest_lacking(release)?;
+                let remedy = format!("set upgrade.window, or type '{}'", install_only(next));
+                // The command takes one machine, so each further one is announced when the last has its result.
+                match attempt {
+                    None => event("available", format!("{name} is available"), &remedy),
+                    Some(_) => event(&format!("available {next}"), format!("{name} is available for {next}"), &remedy),
+                }
             }
             _ => None,
         }
@@ -141,10 +150,11 @@ impl Scheduler {
 
     /// The command that installs a blocked release on one machine: if possible, on the one that has tried it before.
     fn command_to_insist(&self, release: &Release, ledger: &Ledger) -> String {
-        let lacking = Vec::from_iter(self.fleet.lacking(release));
         match ledger.attempt() {
-            Some(attempt) if lacking.contains(&attempt.node.as_str()) => install_only(&attempt.node),
-            _ => install_only(lacking.first().unwrap_or(&"NAME")),
+            Some(attempt) if self.fleet.lacking(release).any(|name| name == attempt.node) => {
+                install_only(&attempt.node)
+            }
+            _ => install_only(self.fleet.oldest_lacking(release).unwrap_or("NAME")),
         }
     }
 
@@ -239,7 +249,8 @@ impl Scheduler {
             }
         }
         if starts.is_empty() {
-            return format!("{name} is available; to install it: {INSTALL_NOW}");
+            let command = install_only(self.fleet.oldest_lacking(release).unwrap_or("NAME"));
+            return format!("{name} is available; to install it: {command}");
         }
 
         let mut parts = Vec::new();
