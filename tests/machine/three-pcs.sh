@@ -153,7 +153,7 @@ the_surviving_disk_is_kept() {
     pull_the_plug 1 || return
 
     switch_on 1 stick || return
-    gets_to_show 1 'refused at an earlier boot' 'this stick joins no cluster' || return
+    gets_to_show 1 'is not installed' 'refused at an earlier boot, because this machine has 2' 'this stick joins no cluster' || return
     within "$generous" slowly on_pc 1 true || return
 
     pull_the_plug 1 || return

@@ -128,7 +128,7 @@ fn name(text: &str) -> Result<String, Invalid> {
     }
 }
 
-fn serial(text: &str) -> Result<String, Invalid> {
+pub(crate) fn serial(text: &str) -> Result<String, Invalid> {
     if text.starts_with("/dev/") {
         let remedy = "write its serial number; 'node-agent status' lists them while an entry matches no disk";
         return Err(Invalid::new("a device's name, which may change at each boot", remedy));

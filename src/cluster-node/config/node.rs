@@ -15,7 +15,7 @@ use zeroize::Zeroizing;
 use crate::auth_key::AuthKey;
 use crate::disks::{self, WantedDisks};
 use crate::document::k3s_option;
-use crate::install::Permission;
+use crate::install::{self, Install};
 use crate::reader::{Field, Fields, Reader};
 use crate::{Advertise, Invalid, capabilities, kernel_arguments, value, virtual_ip};
 use k3s_policy::configuration::ExtraConfig;
@@ -74,7 +74,7 @@ pub struct Config {
     pub gpu: Option<bool>,
     /// Whether a machine moves from its stick to its disk by itself. Extension.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub install: Option<Permission>,
+    pub install: Option<Install>,
 }
 
 /// `k3s:`
@@ -264,8 +264,9 @@ impl Config {
             disks: disks::read(reader, &sections.get("disks")),
             kernel_arguments: kernel_arguments::read(reader, &sections.get(kernel_arguments::KEY), gpu == Some(true)),
             gpu,
-            install: reader.parsed(&sections.get("install"), Permission::parse),
+            install: None,
         };
+        config.install = install::read(reader, &sections.get("install"), &config.disks);
 
         let field = virtual_ip::field(sections);
         if let Some(address) = reader.parsed(&field, virtual_ip::parse) {

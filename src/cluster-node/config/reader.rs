@@ -124,6 +124,11 @@ impl Reader {
         self.mistakes.iter().filter(|mistake| mistake.invalidates()).count()
     }
 
+    /// The number of all mistakes so far, also of those in sections that a node then ignores.
+    pub fn count_all(&self) -> usize {
+        self.mistakes.len()
+    }
+
     /// Records a mistake. If the value has a character that only looks like one of YAML's, such as a typographic quote,
     /// the remedy points that out instead.
     pub fn report(&mut self, field: &Field, invalid: impl Into<Invalid>) {

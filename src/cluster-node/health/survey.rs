@@ -15,6 +15,7 @@ use network::report::Document;
 use node::machine::image;
 use node::start_failure::Step;
 use node::{Failure, Host, Paths, clock};
+use upkeep::machine_status::NEW_STICK_KEY;
 
 /// A health check compares the clocks at least this often.
 const MAX_CLOCKS_AGE: Duration = Duration::from_secs(240);
@@ -102,7 +103,10 @@ impl Survey {
         let config = loaded.as_ref().copied();
         let mut findings = sources::local(paths, config.ok());
         let mut report = current_report(paths, clock::unix_time());
-        if let Err(failure) = &report {
+        if let Err(failure) = &mut report {
+            if findings.iter().any(|finding| finding.kind == Kind::Install && finding.key == NEW_STICK_KEY) {
+                failure.text = "the node is not up: this stick is not installed yet".to_owned();
+            }
             findings.push(error_of(paths, Kind::Agent, failure));
         }
         if let Err(failure) = config {

@@ -6,8 +6,12 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use crate::upgrade::UpgradeStatus;
+pub use crate::upgrade::firmware::Firmware;
 use base::Time;
 use findings::{Finding, Kind};
+
+/// The key of the finding that a stick stays out of the cluster until it is installed.
+pub const NEW_STICK_KEY: &str = "new-stick";
 
 /// The state of a machine in this boot. Only a machine that has booted from `clusteros.img` has one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
@@ -17,6 +21,7 @@ pub struct ApplianceStatus {
     pub disks: Option<Disks>,
     /// Why `/var` is in memory, with a remedy; `None` if it is on the data partition.
     pub in_memory: Option<String>,
+    pub firmware: Firmware,
     /// Whether the boot loader counts this boot as an attempt of a new image.
     pub is_trial_boot: bool,
     /// Whether that attempt has succeeded.

@@ -80,7 +80,12 @@ impl Display for Refusal {
             Refusal::SourceDamaged(disk) => write!(f, "the GPT of {} cannot be read; reboot", disk.display()),
             Refusal::NoDisk(disk) => write!(f, "{} has vanished; check its cable", disk.display()),
             Refusal::SectorSize(disk, bytes) => {
-                write!(f, "{} has sectors of {bytes} bytes, and only 512 are supported", disk.display())
+                write!(
+                    f,
+                    "{} has sectors of {bytes} bytes, and only 512 are supported; use another disk. Many NVMe disks \
+                     can also be formatted with 512, by 'nvme format' on another system",
+                    disk.display()
+                )
             }
             Refusal::ReadOnly(disk) => write!(f, "{} is read-only", disk.display()),
             Refusal::InUse(disk) => write!(f, "{} is in use; unmount it", disk.display()),

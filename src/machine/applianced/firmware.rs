@@ -10,6 +10,7 @@ use nix::mount::{MsFlags, mount, umount};
 use appliance::boot_variables::{self, Variables, Write};
 use appliance::layout::{Guid, Partition};
 use base::logging::reason;
+use upkeep::machine_status::Firmware;
 
 /// Exists only under UEFI.
 const EFI: &str = "/sys/firmware/efi";
@@ -19,7 +20,8 @@ const GLOBAL_VENDOR: &str = "8be4df61-93ca-11d2-aa0d-00e098032b8c";
 /// Non-volatile, with access before and after the boot. In efivarfs, the attributes precede each value.
 const ATTRIBUTES: [u8; 4] = 7_u32.to_le_bytes();
 /// The boot loader on the ESP.
-const LOADER: &str = if cfg!(target_arch = "aarch64") { r"\EFI\BOOT\BOOTAA64.EFI" } else { r"\EFI\BOOT\BOOTX64.EFI" };
+pub const LOADER: &str =
+    if cfg!(target_arch = "aarch64") { r"\EFI\BOOT\BOOTAA64.EFI" } else { r"\EFI\BOOT\BOOTX64.EFI" };
 
 /// efivarfs, mounted until this value is dropped. It does not stay mounted, because a stray `rm` in it can leave a PC
 /// unable to boot.
@@ -76,6 +78,17 @@ impl Drop for Store {
             umount(MOUNT_POINT).unwrap_or_default();
         }
     }
+}
+
+/// What has booted this machine.
+pub fn kind() -> Firmware {
+    if !Path::new(EFI).exists() {
+        return Firmware::Bios;
+    }
+
+    // A firmware without Secure Boot lacks the variable.
+    let state = Store::open(MsFlags::MS_RDONLY).and_then(|store| store.read("SecureBoot", GLOBAL_VENDOR));
+    if state.is_ok_and(|state| state == [1]) { Firmware::SecureBoot } else { Firmware::Uefi }
 }
 
 /// Makes the next boot return to the present disk. Under a BIOS, the GRUB of an unfinished disk returns to the stick by

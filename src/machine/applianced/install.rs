@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use log::warn;
 
+use crate::data::probe;
 use crate::drivers::Drivers;
 use crate::storage::{self, Display, Storage, block};
 use crate::{firmware, pci};
@@ -67,7 +68,7 @@ pub(crate) fn report(paths: &Paths, cause: &str) -> Failure {
         // If this fails, the log still has the text.
         drop(appliance_status::update(paths, |status| {
             if !status.problems.contains(&problem) {
-                status.problems.push(problem);
+                status.problems.insert(0, problem);
             }
         }));
     }
@@ -156,7 +157,7 @@ impl Job {
             target: target.clone(),
             erase,
             contents: disk.contents.clone(),
-            sector_bytes: block::number(&disk.name, "queue/logical_block_size"),
+            sector_bytes: sector_bytes(&disk.name),
             is_in_use: block::is_in_use(&target),
             data_bytes: storage::used_bytes(Path::new("/var")),
             esp_ranges: block::reader(&disks.esp).ok().and_then(fat::used_ranges),
@@ -213,7 +214,8 @@ pub fn lock(paths: &Paths, name: &str, holder: &str) -> base::Result<File> {
 pub(crate) fn examine(name: String) -> Candidate {
     let signature = signature(&device(&name));
     let disk = block::probe(&name);
-    Candidate { contents: Contents::of(signature.as_deref(), disk.as_ref(), || block::sample(&name)), name }
+    let contents = Contents::of(signature.as_deref(), disk.as_ref(), || block::sample(&name));
+    Candidate { description: describe(&name), serial: probe::serial(&name), contents, name }
 }
 
 /// What blkid finds on a disk, such as `ext4` or `partitions`; `None` if it finds no signature.
@@ -238,6 +240,10 @@ fn signature_in(line: &str) -> Option<String> {
     line.strip_prefix("TYPE=").map(str::to_owned)
 }
 
+fn sector_bytes(name: &str) -> u64 {
+    block::number(name, "queue/logical_block_size")
+}
+
 fn size(name: &str) -> String {
     format!("{:.1} GB", (block::number(name, "size") * SECTOR_BYTES) as f64 / 1e9)
 }
@@ -258,11 +264,14 @@ fn list(own_disks: &Disks) -> String {
     let mut table = table_row("DISK", "SIZE", "MODEL", "CONTENTS");
     for name in block::names() {
         let disk = device(&name);
-        let contents = if [&own_disks.boot, &own_disks.node].contains(&&disk) {
+        let mut contents = if [&own_disks.boot, &own_disks.node].contains(&&disk) {
             "this system".to_owned()
         } else {
             examine(name.clone()).contents.to_string()
         };
+        if sector_bytes(&name) != SECTOR_BYTES {
+            contents += &format!(", but its sectors of {} bytes are not supported", sector_bytes(&name));
+        }
         table += &table_row(&disk.to_string_lossy(), &size(&name), model(&name).as_deref().unwrap_or("-"), &contents);
     }
     table

@@ -17,13 +17,11 @@ use node::state::{boots, config_file};
 use node::{Failure, Paths};
 use units::control::UnitStatus;
 use units::unit::UnitState;
-use upkeep::machine_status::ApplianceStatus;
+use upkeep::machine_status::{ApplianceStatus, NEW_STICK_KEY};
 
-const UNIT: &str = "new-stick";
+pub const UNIT: &str = "new-stick";
 /// The unit runs only if the boot has created this file.
 const MARKER: &str = "/run/appliance/new-stick";
-/// The key of the finding.
-const KEY: &str = "new-stick";
 /// How often the unit checks node.yaml.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -52,7 +50,7 @@ pub fn run(paths: &Paths) -> Result<(), Failure> {
     if wants_install(paths) {
         let text = "this stick joins no cluster and starts no k3s until it is installed";
         let remedy = "to run from the stick instead, remove install from node.yaml";
-        publish(paths, Some(Finding::warning(Kind::Install, KEY, text, remedy)));
+        publish(paths, Some(Finding::warning(Kind::Install, NEW_STICK_KEY, text, remedy)));
     }
 
     while wants_install(paths) {
@@ -65,12 +63,13 @@ pub fn run(paths: &Paths) -> Result<(), Failure> {
 /// Whether node.yaml has the key `install`. An invalid value counts, too, since the owner means to install.
 fn wants_install(paths: &Paths) -> bool {
     let file = config_file::read_or_warn(paths).unwrap_or_default();
-    file.config.install.is_some() || file.mistakes.iter().any(|mistake| mistake.key == "install")
+    file.config.install.is_some()
+        || file.mistakes.iter().any(|mistake| mistake.key.split('.').next() == Some("install"))
 }
 
 fn publish(paths: &Paths, finding: Option<Finding>) {
     let updated = appliance_status::update(paths, |status| {
-        status.problems.retain(|problem| problem.kind != Kind::Install || problem.key != KEY);
+        status.problems.retain(|problem| problem.kind != Kind::Install || problem.key != NEW_STICK_KEY);
         status.problems.extend(finding);
     });
     if let Err(error) = updated {

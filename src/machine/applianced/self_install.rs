@@ -15,7 +15,7 @@ use appliance::install_countdown::{COUNTDOWN, Countdown, Readiness, WAITING_KEY}
 use appliance::install_target::{self, Attachment, Boot, Candidate};
 use base::logging::reason;
 use config::NodeYaml;
-use config::install::Permission;
+use config::install::{Install, Permission};
 use findings::{Finding, Kind, Severity};
 use node::files::{self, Location};
 use node::machine::{appliance_status, config_state};
@@ -37,7 +37,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// `install` is ignored.
 pub fn prepare(paths: &Paths, status: &ApplianceStatus, config_problems: &[Finding]) -> Result<bool, Box<Finding>> {
     // The boot reports the error among `config_problems`.
-    let Some(permission) = config_file::load(paths).ok().and_then(|config| config.install) else { return Ok(false) };
+    let Some(wanted) = config_file::load(paths).ok().and_then(|config| config.install) else { return Ok(false) };
     let disks = if status.in_memory.is_none() { status.disks.as_ref() } else { None };
     let refused = last_refusal();
     let boot = Boot {
@@ -48,7 +48,7 @@ pub fn prepare(paths: &Paths, status: &ApplianceStatus, config_problems: &[Findi
         is_trial: status.is_trial_boot,
     };
 
-    if !boot.installs(permission).map_err(ignored_key)? {
+    if !boot.installs(&wanted).map_err(|cause| ignored_key(&cause))? {
         return Ok(false);
     }
     if let Err(error) = fs::write(WANTED, "") {
@@ -77,16 +77,16 @@ pub fn run(paths: &Paths) -> Result<(), Failure> {
     loop {
         let state = config_state::peek(paths).map_err(config_state::failure)?;
         let file = NodeYaml::parse(state.effective());
-        let Some(permission) = file.config.install else { return Ok(()) };
+        let Some(wanted) = &file.config.install else { return Ok(()) };
 
-        let result = attempt(paths, &state, &file, permission);
+        let result = attempt(paths, &state, &file, wanted);
         if !matches!(result, Ok(Attempt::Rebooting)) {
             publish(paths, None, None);
         }
         match result {
             Ok(Attempt::Outdated) => {}
             Ok(Attempt::Cancelled | Attempt::Rebooting) => return Ok(()),
-            Err(refusal) => return refuse(paths, &file, permission, refusal),
+            Err(refusal) => return refuse(paths, &file, wanted, refusal),
         }
     }
 }
@@ -101,15 +101,15 @@ enum Attempt {
     Rebooting,
 }
 
-fn attempt(paths: &Paths, state: &State, file: &NodeYaml, permission: Permission) -> Result<Attempt, Refusal> {
-    let disk = choose()?;
-    let erase =
-        permission == Permission::Erase && install_target::is_erasable(&disk.contents, !file.config.disks.is_empty());
+fn attempt(paths: &Paths, state: &State, file: &NodeYaml, wanted: &Install) -> Result<Attempt, Refusal> {
+    let disk = choose(wanted)?;
+    let erase = wanted.permission == Permission::Erase
+        && install_target::is_erasable(&disk.contents, wanted, &file.config.disks);
     let checked_job = || Job::new(paths, &disk, erase, Display::Screen);
     // A disk that will be refused gets no countdown.
     checked_job()?;
 
-    let description = install::describe(&disk.name);
+    let description = &disk.description;
     let has_data = disk.contents.has_data();
     let progress = |step| Some(InstallProgress { disk: description.clone(), has_data, step });
 
@@ -120,7 +120,7 @@ fn attempt(paths: &Paths, state: &State, file: &NodeYaml, permission: Permission
             _ => return Ok(Attempt::Outdated),
         };
         let has_address = underlay::has_lan_address(|_| true);
-        let missing = Readiness { file, is_on_trial: present.deadline().is_some(), has_address }.finding(&description);
+        let missing = Readiness { file, is_on_trial: present.deadline().is_some(), has_address }.finding(description);
 
         // A warning is also written directly to the terminal, because a login of the owner would hide the page with the
         // countdown.
@@ -138,7 +138,7 @@ fn attempt(paths: &Paths, state: &State, file: &NodeYaml, permission: Permission
         std::thread::sleep(POLL_INTERVAL);
     }
 
-    if choose()? != disk || install::describe(&disk.name) != description {
+    if choose(wanted)? != disk {
         return Ok(Attempt::Outdated);
     }
     let job = checked_job()?;
@@ -166,10 +166,10 @@ fn internal_disks() -> Vec<String> {
     block::names().into_iter().filter(|name| attachment(name) == Attachment::Internal).collect()
 }
 
-/// The only internal disk.
-fn choose() -> Result<Candidate, Refusal> {
+/// The internal disk to install on.
+fn choose(wanted: &Install) -> Result<Candidate, Refusal> {
     let internal = Vec::from_iter(internal_disks().into_iter().map(install::examine));
-    install_target::choose(&internal, &pci::devices()).cloned().map_err(Refusal::Choice)
+    install_target::choose(&internal, &pci::devices(), wanted.serial.as_deref()).cloned().map_err(Refusal::Choice)
 }
 
 /// Gives the screen the step of the install, or the finding about what it waits for.
@@ -182,7 +182,7 @@ fn publish(paths: &Paths, progress: Option<InstallProgress>, waiting: Option<Fin
                 info!("{finding}");
             }
             status.problems.retain(|problem| !is_waiting(problem));
-            status.problems.extend(waiting);
+            status.problems.splice(..0, waiting);
         }
     });
     if let Err(error) = updated {
@@ -190,16 +190,19 @@ fn publish(paths: &Paths, progress: Option<InstallProgress>, waiting: Option<Fin
     }
 }
 
-fn refuse(paths: &Paths, file: &NodeYaml, permission: Permission, refusal: Refusal) -> Result<(), Failure> {
+fn refuse(paths: &Paths, file: &NodeYaml, wanted: &Install, refusal: Refusal) -> Result<(), Failure> {
+    let permission = wanted.permission;
     let (cause, applies_to_later_boots) = match &refusal {
         Refusal::Busy(_) => (refusal.to_string(), false),
         Refusal::Choice(obstacle) => (refusal.to_string(), obstacle.lasts(!internal_disks().is_empty())),
-        Refusal::Disk(refusal) => (install_target::explain(refusal, !file.config.disks.is_empty()), true),
+        Refusal::Disk(refusal) => {
+            (install_target::explain(refusal, wanted, &file.config.disks), install_target::lasts(refusal, permission))
+        }
         Refusal::Other(_) => (refusal.to_string(), true),
     };
 
-    if applies_to_later_boots {
-        let record = install_target::refusal_record(permission, &storage::machine_ids());
+    if applies_to_later_boots && wanted.serial.is_none() {
+        let record = install_target::refusal_record(permission, &storage::machine_ids(), &cause);
         for (path, text) in [(REFUSAL_RECORD, record.as_str()), (REFUSED, permission.word())] {
             if let Err(error) = files::replace(Path::new(path), text, false, Location::State) {
                 warn!("unable to write {path}: {}; the next boot may try the install again", reason(&error));

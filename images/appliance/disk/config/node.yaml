@@ -42,7 +42,7 @@ network:
 
 # Moves the system from the USB stick to the PC's only internal disk, if that is blank. For a used disk, write erase
 # in place of if-empty: THE NEXT PC THAT BOOTS FROM THIS STICK THEN LOSES ALL DATA ON ITS DISK.
-# The install changes erase back to if-empty.
+# The install changes erase back to if-empty. If the PC has several disks, its screen says how to name one.
 #install: if-empty
 
 # Where the machines report a fault, such as to a topic of ntfy that nobody can guess:

@@ -22,7 +22,7 @@ use node::state::{config_file, node_restore};
 use node::supervisor;
 use node::{Paths, clock};
 use upkeep::k3s_binary::ARCHITECTURE;
-use upkeep::k3s_binary::choice::{self, Choice, Member, Situation};
+use upkeep::k3s_binary::choice::{self, Choice, Founding, Member, Situation};
 use upkeep::k3s_binary::releases::{self, Releases};
 use upkeep::k3s_binary::trial::{Phase, Trial};
 use upkeep::lease::Reason;
@@ -158,6 +158,11 @@ impl<'a> Chooser<'a> {
         let is_machine = self.paths.is_machine();
         let search_time = if is_machine { clock::uptime().since(Time::ZERO) } else { self.began.elapsed() };
         let has_searched = search_time >= SEARCH_PERIOD || self.peers().iter().any(|peer| peer.connected);
+        let founding = match (discovery.bootstrap == Some(true) || discovery.expect.is_some(), has_searched) {
+            (false, _) => Founding::Never,
+            (true, false) => Founding::AfterSearch,
+            (true, true) => Founding::Now,
+        };
 
         let recorded = transition::record(self.paths).and_then(|setup| setup.version);
         let situation = Situation {
@@ -167,7 +172,7 @@ impl<'a> Chooser<'a> {
             tried: trial.map(|trial| trial.binary),
             chosen: self.choice.release().map(|release| release.binary.sha256),
             is_server: self.is_server(),
-            may_found: (discovery.bootstrap == Some(true) || discovery.expect.is_some()) && has_searched,
+            founding,
             is_calm: self.is_calm(),
         };
         self.choice = choice::choose(&self.releases, situation, || self.members());

@@ -27,6 +27,16 @@ pub struct Member {
     pub report: Option<VersionReport>,
 }
 
+/// Whether a machine may create a cluster.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Founding {
+    #[default]
+    Never,
+    /// It may, once it has had time to find an existing one.
+    AfterSearch,
+    Now,
+}
+
 /// The machine that chooses.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Situation {
@@ -41,8 +51,7 @@ pub struct Situation {
     /// The binary of the last choice.
     pub chosen: Option<Checksum>,
     pub is_server: bool,
-    /// Whether it may create a cluster, and has had time to find an existing one.
-    pub may_found: bool,
+    pub founding: Founding,
     /// Whether its image is proven, its k3s is up, and no change of its settings is under way.
     pub is_calm: bool,
 }
@@ -53,7 +62,7 @@ pub enum Choice {
     Stay,
     /// It has no k3s, or one of another minor version than it is to run, and takes this one.
     Needed(Release),
-    /// It needs another k3s, and has none to take. The finding is a warning.
+    /// It needs another k3s, and has none to take. The finding is a warning, or a step that is under way.
     Lacking(Finding),
     /// It takes this patch release.
     Patch(Release),
@@ -81,13 +90,13 @@ impl Choice {
 
 /// Chooses the k3s. `members` asks the other nodes, and is called only if the machine may have to change its k3s.
 pub fn choose(releases: &Releases, situation: Situation, members: impl FnOnce() -> Vec<Member>) -> Choice {
-    let Situation { pinned, own, former, tried, chosen, is_server, may_found, is_calm } = situation;
+    let Situation { pinned, own, former, tried, chosen, is_server, founding, is_calm } = situation;
     let own = match (own, pinned) {
         (Some(own), Some(pinned)) if own.minor != pinned => return Choice::needed(releases.of_minor(pinned)),
         (Some(own), _) => own,
         (None, _) => {
             let minor = pinned.or(former.map(|it| it.minor));
-            return Choice::needed(first_release(releases, minor, may_found, &members()));
+            return Choice::needed(first_release(releases, minor, founding, &members()));
         }
     };
 
@@ -122,12 +131,12 @@ pub fn choose(releases: &Releases, situation: Situation, members: impl FnOnce() 
 fn first_release<'a>(
     releases: &'a Releases,
     minor: Option<u32>,
-    may_found: bool,
+    founding: Founding,
     members: &[Member],
 ) -> Result<&'a Release, Finding> {
     let minor = match minor {
         Some(minor) => minor,
-        None => first_minor(releases, may_found, members)?,
+        None => first_minor(releases, founding, members)?,
     };
     let release = releases.of_minor(minor)?;
     let Some(failure) = failure(release.version, members) else { return Ok(release) };
@@ -138,7 +147,7 @@ fn first_release<'a>(
 }
 
 /// The minor version of a machine that has never run k3s.
-fn first_minor(releases: &Releases, may_found: bool, members: &[Member]) -> Result<u32, Finding> {
+fn first_minor(releases: &Releases, founding: Founding, members: &[Member]) -> Result<u32, Finding> {
     let servers = || members.iter().filter(|member| member.is_server);
     match servers().filter_map(|server| server.report?.version).min() {
         Some(oldest) => Ok(oldest.minor),
@@ -147,7 +156,11 @@ fn first_minor(releases: &Releases, may_found: bool, members: &[Member]) -> Resu
             let text = "no server tells the version of its k3s yet";
             Err(Finding::warning(Kind::K3sBinary, key, text, format!("if that lasts, set {KEY} to theirs")))
         }
-        None if may_found => Ok(releases.for_new_cluster().version.minor),
+        None if founding == Founding::Now => Ok(releases.for_new_cluster().version.minor),
+        None if founding == Founding::AfterSearch => {
+            let text = "this node is looking for a cluster before it creates one";
+            Err(Finding::error(Kind::K3sBinary, "looking-for-a-cluster", text, "").waiting())
+        }
         None => {
             let key = "k3s-waits-for-a-server-whose-version-it-takes";
             Err(Finding::warning(Kind::K3sBinary, key, "k3s waits for a server, whose version it takes", ""))
@@ -196,7 +209,7 @@ pub fn hold(patch: Version, is_server: bool, members: &[Member]) -> Option<Strin
 
 #[cfg(test)]
 mod tests {
-    use super::{Checksum, Choice, Member, Releases, Situation, Version, VersionReport, choose};
+    use super::{Checksum, Choice, Founding, Member, Releases, Situation, Version, VersionReport, choose};
 
     const PATCH: Checksum = Checksum([0x55; 32]);
 
@@ -234,7 +247,7 @@ mod tests {
     #[test]
     fn a_new_machine_takes_the_servers_version_and_a_new_cluster_the_default() {
         let joiner = Situation::default();
-        let founder = Situation { may_found: true, ..Situation::default() };
+        let founder = Situation { founding: Founding::Now, ..Situation::default() };
         let dead = Member { is_alive: false, report: None, ..server("", "") };
 
         for (situation, members, expected) in [
@@ -251,6 +264,17 @@ mod tests {
             let found = chosen(situation, &members);
             assert!(found.contains(expected), "{situation:?} {members:?}: {found}");
         }
+    }
+
+    #[test]
+    fn a_first_server_is_starting_while_it_looks_for_a_cluster() {
+        let situation = Situation { founding: Founding::AfterSearch, ..Situation::default() };
+
+        let Choice::Lacking(finding) = choose(&releases(), situation, Vec::new) else { panic!("it has chosen") };
+
+        assert!(finding.is_error(), "{finding:?}");
+        assert!(finding.is_waiting, "{finding:?}");
+        assert_eq!(chosen(situation, &[server("34.2", "")]), "needs 1.34.9");
     }
 
     #[test]

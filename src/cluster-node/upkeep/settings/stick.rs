@@ -6,7 +6,7 @@ use serde_json::Value;
 use sha2::{Digest, Sha256};
 
 use super::repair::Machine;
-use config::install::Permission;
+use config::install::{Install, Permission};
 use config::{NodeYaml, tree};
 
 /// The name of the [`Record`] on the stick's partition `config`.
@@ -58,27 +58,28 @@ pub fn accepts_correction(machine: &Machine, content: &[u8]) -> base::Result<()>
     }
 }
 
-/// The file with `install: if-empty` in place of `erase`; `None` if it does not erase. All other bytes stay.
+/// The file whose `install` takes only an empty disk; `None` if it does not erase. All other bytes stay.
 ///
 /// # Errors
 /// The file has a syntax error, and the word is written as a YAML alias or with an escape.
 pub fn without_erase(content: &[u8]) -> base::Result<Option<Vec<u8>>> {
-    let permission = |content: &[u8]| NodeYaml::parse(content).config.install;
-    if permission(content) != Some(Permission::Erase) {
-        return Ok(None);
-    }
+    let install = |content: &[u8]| NodeYaml::parse(content).config.install;
+    let Some(Install { permission: Permission::Erase, serial }) = install(content) else { return Ok(None) };
+    let words =
+        if serial.is_some() { ["true", "false"] } else { [Permission::Erase.word(), Permission::IfEmpty.word()] };
+    let harmless = Install { permission: Permission::IfEmpty, serial };
 
     // In UTF-16 of either byte order, a zero byte stands between the letters of a word.
     let gap = if content.contains(&0) { "\0" } else { "" };
     let spelt = |word: &str| word.chars().map(String::from).collect::<Vec<_>>().join(gap).into_bytes();
-    let [old, new] = [Permission::Erase, Permission::IfEmpty].map(|it| spelt(it.word()));
+    let [old, new] = words.map(spelt);
 
     // Tries each occurrence of the word, since it may also be in a comment, or in another value.
     let is_right =
-        |edited: &Vec<u8>| permission(edited) == Some(Permission::IfEmpty) && settings(edited) == settings(content);
+        |edited: &Vec<u8>| install(edited).as_ref() == Some(&harmless) && settings(edited) == settings(content);
     match (0..content.len()).filter_map(|offset| replaced_at(content, offset, &old, &new)).find(is_right) {
         Some(edited) => Ok(Some(edited)),
-        None => tree::edit(content, |file| tree::set(file, KEY, Permission::IfEmpty.word().into())).map(Some),
+        None => tree::edit(content, |file| tree::set(file, KEY, serde_json::json!(harmless))).map(Some),
     }
 }
 
@@ -129,10 +130,23 @@ mod tests {
     }
 
     #[test]
+    fn a_named_disk_stays_named_when_erase_is_used_up() {
+        let text = "gpu: true\r\ninstall:\r\n  serial: A # true\r\n  erase: WORD\r\n";
+        let [old, new] = ["true", "false"].map(|word| encoded(&text.replace("WORD", word)));
+        for (old, new) in old.into_iter().zip(new) {
+            assert_eq!(without_erase(&old), Ok(Some(new)));
+        }
+
+        let edited = without_erase(b"install: {serial: A, erase: True}").unwrap().unwrap();
+        let install = NodeYaml::parse(&edited).config.install.unwrap();
+        assert_eq!((install.permission, install.serial.as_deref()), (Permission::IfEmpty, Some("A")));
+    }
+
+    #[test]
     fn erase_is_also_replaced_if_it_is_an_alias_or_has_an_escape() {
         for text in ["discovery: {node_name: &word erase}\ninstall: *word", "gpu: true\ninstall: \"er\\x61se\""] {
             let edited = without_erase(text.as_bytes()).unwrap().unwrap();
-            assert_eq!(NodeYaml::parse(&edited).config.install, Some(Permission::IfEmpty), "{text}");
+            assert_eq!(NodeYaml::parse(&edited).config.install.unwrap().permission, Permission::IfEmpty, "{text}");
             assert_eq!(settings(&edited), settings(text.as_bytes()));
         }
     }

@@ -16,6 +16,10 @@ use units::control::status::UnitStatus;
 /// The units that make a machine a node. Images up to 0.2.0 expect only these.
 pub(crate) const BASIC_UNITS: [&str; 6] = ["network", "identity", "wg0", "gossip", "node-agent", "ssh"];
 
+/// The reason for the rollback from an image that has recorded no problem.
+pub(crate) const NEVER_STARTED: &str =
+    "it stopped before its units started, as by a panic, a hang or an unreadable disk";
+
 /// The health baseline that the old image stores before an upgrade. The new image adds its last problem, which the old
 /// one reports after a rollback.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
@@ -174,7 +178,7 @@ impl Baseline {
     pub fn reason(&self) -> String {
         match &self.wrong {
             Some(wrong) => format!("when it was last seen, {wrong}"),
-            None => "it stopped before its units started, as by a panic, a hang or an unreadable disk".to_owned(),
+            None => NEVER_STARTED.to_owned(),
         }
     }
 }

@@ -12,6 +12,7 @@ pub mod channel;
 pub mod channel_settings;
 pub mod coordinator;
 pub mod esp;
+pub(crate) mod firmware;
 pub mod grub_menu;
 pub mod harm;
 pub mod image_findings;

@@ -2,7 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::upgrade::boot_assessment::NEVER_STARTED;
 use crate::upgrade::boot_entry::{is_on_trial, rolled_back_from};
+use crate::upgrade::firmware::Firmware;
 use crate::upgrade::{Baseline, BootEntry, Version};
 
 /// The upgrade status of the running image.
@@ -65,6 +67,19 @@ impl UpgradeStatus {
         let UpgradeStatus::Skipped(newer, _) = self else { return self };
         let why = "the older image was chosen in the boot menu; to keep it, type 'node-agent rollback'";
         UpgradeStatus::Skipped(newer, why.to_owned())
+    }
+
+    /// Adds the cause that this `firmware` makes likely. The boot loader leaves no record of a kernel that it refuses.
+    #[must_use]
+    pub fn under(self, firmware: Firmware) -> UpgradeStatus {
+        match self {
+            UpgradeStatus::RolledBack(other, why) if why == NEVER_STARTED && firmware == Firmware::SecureBoot => {
+                let why = "it stopped before its units started: Secure Boot may refuse its kernel, so turn Secure Boot \
+                           off, and install it again; otherwise it had a panic, a hang or an unreadable disk";
+                UpgradeStatus::RolledBack(other, why.to_owned())
+            }
+            status => status,
+        }
     }
 
     /// The line for the running image `version`.

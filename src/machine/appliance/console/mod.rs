@@ -41,6 +41,8 @@ pub struct Facts {
     pub lacks_first_server: bool,
     /// The install that counts down or writes. The page then shows that in place of the health.
     pub install: Option<InstallProgress>,
+    /// Whether the node is on a stick that stays out of the cluster until it is installed.
+    pub is_new_stick: bool,
     /// Further lines of `node-agent status`, by their label.
     pub details: Vec<(&'static str, String)>,
     /// The lines about this machine's copy and those that it holds. They have ages, so they are no news.
@@ -130,6 +132,7 @@ enum Verdict {
     NeedsAttention,
     Starting,
     Unhealthy,
+    NotInstalled,
 }
 
 impl Facts {
@@ -137,7 +140,9 @@ impl Facts {
         let has_failed_unit = self.units.iter().any(Unit::has_failed);
         let is_retrying = self.units.iter().any(|unit| unit.state == UnitState::Backoff);
 
-        if self.waits_for.is_some() && !has_failed_unit {
+        if self.is_new_stick {
+            Verdict::NotInstalled
+        } else if self.waits_for.is_some() && !has_failed_unit {
             Verdict::Starting
         } else if self.passes_check {
             let needs_attention = has_failed_unit || is_retrying || !self.warnings.is_empty();
@@ -184,6 +189,7 @@ impl Facts {
             Verdict::NeedsAttention => ("is healthy, with warnings", Colour::Yellow),
             Verdict::Starting => ("is starting", Colour::Yellow),
             Verdict::Unhealthy => ("is NOT healthy", Colour::Red),
+            Verdict::NotInstalled => ("is not installed", Colour::Yellow),
         };
         let title = Line::title(&self.name, words, &self.version, colour, size);
 
@@ -193,7 +199,11 @@ impl Facts {
 
     /// The ordinary page, with one of the two forms of the section `peers`.
     fn page_with(&self, title: &Line, peers: Section, size: Option<Size>) -> Page {
-        let sections = vec![self.machine(size), peers, self.units(size), self.advice(size)];
+        let sections = if self.is_new_stick {
+            vec![self.advice(size), self.machine(size), self.units(size)]
+        } else {
+            vec![self.machine(size), peers, self.units(size), self.advice(size)]
+        };
         let footer = self.has_login.then(|| Line::plain("Press Enter to log in as root."));
         Page::new(title.clone(), sections, footer, size)
     }
@@ -276,6 +286,10 @@ impl Facts {
     fn units(&self, size: Option<Size>) -> Section {
         let mut section = Section::new(size, "initctl status");
         let mut down: Vec<&Unit> = self.units.iter().filter(|unit| unit.is_down()).collect();
+        // The units of a new stick wait for its install, and the advice has the cause of that.
+        if self.is_new_stick {
+            down.retain(|unit| !matches!(unit.state, UnitState::Waiting | UnitState::Starting));
+        }
         down.sort_by_key(|unit| (!unit.has_failed(), unit.state == UnitState::Waiting));
         if !down.is_empty() {
             section.add("units", Colour::Plain, &format!("{} not up; 'initctl status UNIT' says more", down.len()));

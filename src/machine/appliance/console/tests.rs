@@ -191,3 +191,23 @@ fn news_ignores_durations_and_transient_unit_states() {
     assert_ne!(at(10, UnitState::Backoff).news(), at(10, UnitState::Failed).news());
     assert_ne!(healthy().news(), Facts { peers: Some(vec![peer(1)]), ..healthy() }.news());
 }
+
+#[test]
+fn a_refused_stick_shows_the_cause_first_and_no_unit_that_waits_for_it() {
+    let facts = Facts {
+        is_new_stick: true,
+        uptime: Time::from_secs(600),
+        units: vec![unit("new-stick", UnitState::Starting, "not ready yet"), unit("gossip", UnitState::Waiting, "")],
+        warnings: vec!["unable to install: no disk".to_owned(), "this stick joins no cluster".to_owned()],
+        peers: None,
+        passes_check: false,
+        ..healthy()
+    };
+
+    let page = vga(&facts);
+
+    let lines = Vec::from_iter(page.lines().filter(|line| !line.trim().is_empty()));
+    assert!(lines[0].contains("is not installed"), "{page}");
+    assert!(lines[1].ends_with("unable to install: no disk"), "{page}");
+    assert!(!page.contains("units"), "{page}");
+}

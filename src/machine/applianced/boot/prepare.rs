@@ -83,6 +83,7 @@ pub fn prepare(paths: &Paths, is_after_crash: bool) -> Result<(), Failure> {
     }
 
     if !is_after_crash {
+        status.firmware = firmware::kind();
         status.problems.extend(add_boot_entry(&status, storage.facts()));
     }
 
@@ -213,6 +214,7 @@ fn store(paths: &Paths, status: &ApplianceStatus) -> Result<(), Failure> {
     let updated = appliance_status::update(paths, |stored| {
         stored.disks = status.disks.clone();
         stored.in_memory = status.in_memory.clone();
+        stored.firmware = status.firmware;
         stored.is_trial_boot = status.is_trial_boot;
         stored.runs_k3s = status.runs_k3s;
         stored.problems.clone_from(&status.problems);

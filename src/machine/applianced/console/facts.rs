@@ -7,6 +7,7 @@ use nix::ifaddrs::{InterfaceAddress, getifaddrs};
 use nix::net::if_::InterfaceFlags;
 
 use super::{cards, has_login};
+use crate::new_stick;
 use crate::settings::AUTHORIZED_KEYS;
 use appliance::console::{Access, Address, Facts, Peer, Unit};
 use config::{Config, NodeYaml, Platform};
@@ -54,7 +55,11 @@ impl Inputs {
 
     /// Whether an install waits, counts down or writes.
     pub fn is_installing(&self) -> bool {
-        self.units.iter().any(|unit| unit.name == INSTALL_UNIT && unit.state == UnitState::Starting)
+        self.is_starting(INSTALL_UNIT)
+    }
+
+    fn is_starting(&self, name: &str) -> bool {
+        self.units.iter().any(|unit| unit.name == name && unit.state == UnitState::Starting)
     }
 
     /// Adds the state of the node, as `node-agent status --check` sees it.
@@ -77,6 +82,7 @@ impl Inputs {
             lacks_first_server: only_joins(&file.config) && !paths.k3s_address().exists(),
             // A stopped unit leaves its last step in the document, so the step counts only while the unit runs.
             install: if self.is_installing() { status.install } else { None },
+            is_new_stick: self.is_starting(new_stick::UNIT),
             details: system.map(|system| ("system", system)).into_iter().collect(),
             units: self.units.clone(),
             ..Facts::default()

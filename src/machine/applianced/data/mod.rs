@@ -5,7 +5,7 @@ mod disks;
 mod iscsi;
 mod mount_points;
 pub(crate) mod pod_files;
-mod probe;
+pub(crate) mod probe;
 pub(crate) mod takeover;
 
 use std::convert::Infallible;

@@ -57,7 +57,7 @@ pub fn drive(Listed { name, partitions, .. }: &Listed, may_format: impl Fn(&str)
 }
 
 /// The serial number of a virtio disk, of an NVMe or MMC device, of a SCSI or SATA disk, or of its USB enclosure.
-fn serial(name: &str) -> Option<String> {
+pub fn serial(name: &str) -> Option<String> {
     let disk = fs::canonicalize(directory(name)).ok()?;
     let usb_enclosure = || disk.ancestors().find(|device| device.join("idVendor").exists());
     read_serial(disk.join("serial"), 0)

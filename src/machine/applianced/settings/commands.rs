@@ -255,7 +255,7 @@ fn preview(paths: &Paths, state: &State, proposed: &[u8], procedure: Procedure, 
     if wants_gpu != wanted_gpu_before {
         lines.push("gpu takes effect only after a reboot, which is a trial".to_owned());
     }
-    if file.config.install.is_some_and(|new| Some(new) != NodeYaml::parse(state.wanted()).config.install) {
+    if file.config.install.is_some() && file.config.install != NodeYaml::parse(state.wanted()).config.install {
         lines.push("install takes effect at the next boot, if that is from a USB stick".to_owned());
     }
 

@@ -25,7 +25,7 @@ pub fn use_up_erase(paths: &Paths, device: &Path) -> io::Result<()> {
     let former = Partition::open(&lock, device).ok().and_then(|partition| partition.node_yaml().content.ok());
     let Some(former) = former else {
         // A machine with a damaged partition runs on its last good file, and can still be installed by command.
-        return match NodeYaml::parse(state.wanted()).config.install {
+        return match NodeYaml::parse(state.wanted()).config.install.map(|install| install.permission) {
             Some(Permission::Erase) => Err(io::Error::other("its node.yaml cannot be read")),
             Some(Permission::IfEmpty) | None => Ok(()),
         };

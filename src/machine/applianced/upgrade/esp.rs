@@ -11,6 +11,7 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::unistd::syncfs;
 
 use super::payload::Payload;
+use crate::firmware;
 use base::logging::reason;
 use node::{Paths, lock};
 use upkeep::upgrade::boot_loader::BootLoader;
@@ -99,6 +100,11 @@ impl Esp {
     /// The path of a file of an image.
     pub fn image_path(&self, name: &str) -> PathBuf {
         self.root.join(IMAGE_DIRECTORY).join(name)
+    }
+
+    /// The program that UEFI starts.
+    pub fn uefi_loader(&self) -> io::Result<Vec<u8>> {
+        fs::read(self.root.join(firmware::LOADER.trim_start_matches('\\').replace('\\', "/")))
     }
 
     /// Makes and performs the plans in turn, each from the files that the one before has left.

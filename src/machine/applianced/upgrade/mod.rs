@@ -18,6 +18,7 @@ pub(crate) mod kernel_arguments;
 mod payload;
 mod publication;
 mod rollback;
+mod shim;
 mod signature;
 mod soak;
 mod trial;
@@ -123,7 +124,7 @@ mod tests {
     use node::machine::appliance_status;
     use node::machine::soak_state::{FILE, Record};
     use node::state::stored::K3S_SETUP;
-    use upkeep::machine_status::Disks;
+    use upkeep::machine_status::{Disks, Firmware};
     use upkeep::upgrade::pod_evidence::Expectation;
     use upkeep::upgrade::progress::{Stage, Transfer};
     use upkeep::upgrade::soak::Soak;
@@ -269,6 +270,52 @@ mod tests {
         let stick = |disks: &mut Disks| disks.boot = "/dev/sda".into();
         appliance_status::update(&machine.paths, |status| status.disks.iter_mut().for_each(stick)).unwrap();
         assert_eq!(status_line(), "2; the next start tries 4");
+    }
+
+    #[test]
+    fn secure_boot_is_named_if_an_image_has_never_started() {
+        for (firmware, is_named) in [(Firmware::Uefi, false), (Firmware::SecureBoot, true)] {
+            let machine = Machine::new();
+            machine.install(&file("4", b"image"), &drop).unwrap();
+            let entries = machine.root.path().join("esp/loader/entries");
+            fs::rename(entries.join("clusteros-4+3.conf"), entries.join("clusteros-4+0-3.conf")).unwrap();
+            appliance_status::update(&machine.paths, |status| status.firmware = firmware).unwrap();
+
+            command(&machine.paths, &["trial-boot"]).unwrap();
+
+            let line = machine.status().unwrap().text(&"2".parse().unwrap());
+            assert!(line.contains("it stopped before its units started"), "{line}");
+            assert_eq!(line.contains("turn Secure Boot off"), is_named, "{line}");
+        }
+    }
+
+    #[test]
+    fn another_shim_than_that_of_the_image_is_noted_once_under_uefi() {
+        // The SHA-256 of "abc".
+        let checksum = "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad\n";
+        for (firmware, shim, notes) in
+            [(Firmware::Uefi, "abc", 0), (Firmware::Bios, "ab", 0), (Firmware::Uefi, "ab", 1)]
+        {
+            let machine = Machine::new();
+            let root = machine.root.path();
+            fs::rename(root.join("esp/EFI/clusteros/2.efi"), root.join("esp/EFI/clusteros/grub.cfg")).unwrap();
+            for (path, text) in [
+                ("usr/share/cluster-os/shim.sha256", checksum),
+                ("esp/EFI/BOOT/BOOTX64.EFI", shim),
+                ("esp/EFI/BOOT/BOOTAA64.EFI", shim),
+            ] {
+                fs::create_dir_all(root.join(path).parent().unwrap()).unwrap();
+                fs::write(root.join(path), text).unwrap();
+            }
+            appliance_status::update(&machine.paths, |status| status.firmware = firmware).unwrap();
+
+            for _ in 0..2 {
+                command(&machine.paths, &["trial-boot"]).unwrap();
+            }
+
+            let problems = appliance_status::read(&machine.paths).unwrap().problems;
+            assert_eq!(problems.len(), notes, "{firmware:?} {shim}: {problems:?}");
+        }
     }
 
     #[test]

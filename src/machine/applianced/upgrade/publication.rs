@@ -12,7 +12,8 @@ use upkeep::upgrade::{UpgradeStatus, Version};
 
 /// Writes the status of the running image to the status document.
 pub(crate) fn publish(paths: &Paths, upgrade: UpgradeStatus) {
-    if let Err(error) = appliance_status::update(paths, |status| status.upgrade = Some(upgrade)) {
+    if let Err(error) = appliance_status::update(paths, |status| status.upgrade = Some(upgrade.under(status.firmware)))
+    {
         warn!("unable to write {}: {error}; the status does not show the upgrade", paths.appliance_json().display());
     }
 }

@@ -9,7 +9,7 @@ use log::{info, warn};
 
 use super::esp::{Esp, Plan, command_line};
 use super::publication::{publish, publish_current};
-use super::{harm, health, kernel_arguments, signature, soak};
+use super::{harm, health, kernel_arguments, shim, signature, soak};
 use base::Context;
 use base::bail;
 use base::logging::reason;
@@ -43,7 +43,11 @@ pub(super) fn confirm(paths: &Paths, timeout: Duration) -> Result<(), Failure> {
     evidence::remove_probe(paths);
 
     let unreadable = |error| retried(format!("unable to read the boot entries: {}", reason(&error)));
-    let mut facts = Esp::open(paths, &disks.esp, false).map_err(retried)?.facts().map_err(unreadable)?;
+    let esp = Esp::open(paths, &disks.esp, false).map_err(retried)?;
+    let mut facts = esp.facts().map_err(unreadable)?;
+    shim::check(paths, &esp, facts.loader());
+    drop(esp);
+
     let is_in_memory = status.in_memory.is_some();
     // `restore_fallback` only plans. Its plan is empty unless a trial of an installed image has failed.
     if !is_in_memory && !status.may_roll_back() && !facts.restore_fallback(&version).is_empty() {

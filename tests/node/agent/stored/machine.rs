@@ -203,7 +203,7 @@ fn a_used_stick_erases_no_disk_and_only_an_edit_counts_as_a_correction() {
         let record: stick::Record = serde_json::from_value(json_at(&path)).expect("a record");
 
         assert_keeps(&record, &json_at(&path));
-        assert_eq!(NodeYaml::parse(file.as_bytes()).config.install, Some(Permission::IfEmpty));
+        assert_eq!(NodeYaml::parse(file.as_bytes()).config.install.expect("a value").permission, Permission::IfEmpty);
         assert!(!record.is_outdated(file.as_bytes()));
         assert!(record.is_outdated(edited.as_bytes()));
     }

@@ -94,7 +94,8 @@ impl World {
     /// Whether the owner has been told, in or before the window that has `opened`, why no machine gets `offered`.
     fn is_wait_explained(&self, offered: &Version, opened: u64) -> bool {
         let lines = self.inbox.told.iter().filter(|told| told.item.subject.kind == Kind::Upgrade);
-        let last_lines = BTreeMap::from_iter(lines.map(|told| ((&told.item.subject.key, &told.item.node), told)));
+        let last_lines =
+            BTreeMap::from_iter(lines.map(|told| ((&told.item.subject.key, &told.item.subject.node), told)));
 
         last_lines.into_iter().any(|((key, _), told)| {
             let was_open = told.item.news != News::Recovery || told.time >= opened;
