@@ -3,6 +3,7 @@
 use std::net::Ipv4Addr;
 
 use super::api::{answers, own_voters, serves_members};
+use crate::address_change::has_etcd;
 use crate::drain::client::in_parallel;
 use crate::installation::enabled_role;
 use base::text::printable;
@@ -23,6 +24,11 @@ const ADDRESS_ATTEMPTS: u32 = 4;
 pub(crate) fn lost_quorum(paths: &Paths, config: &Config) -> Option<LostQuorum> {
     let report = Document::read(paths).ok()??;
     let is_server = enabled_role(config) == Some(Role::Server);
+    // A server without data is no member yet, and its failure has a cause of its own.
+    if is_server && !has_etcd(paths) {
+        return None;
+    }
+
     let voters = if is_server && serves_members(paths) {
         own_voters(paths, report.own.address)?
     } else {
