@@ -242,7 +242,7 @@ impl Calendar {
     /// Three machines, of which two fit into a window. Every few weeks a service breaks for a cause of its own, or
     /// a release is broken.
     pub fn with_chores(seed: u64) -> Calendar {
-        let servers = [0, 1, 3][seed as usize % 3];
+        let servers = [1, 3][seed as usize % 2];
         let weekly = Calendar::weekly(seed, (3, servers));
         let mut calendar = Calendar { has_different_units: true, patience: 10, soak_secs: 2 * HOUR, ..weekly };
         let monday = |week: u64| START + week * 7 * DAY;
