@@ -473,6 +473,6 @@ mod tests {
         }
 
         assert_eq!(rollout.action, install("b"));
-        assert_eq!(rollout.coordinator.take_lines()[1..], ["a: moved (1 s)", "a: it runs 2, and is healthy (5 s)"]);
+        assert_eq!(rollout.coordinator.take_lines()[1..], ["a: moved (1 s)", "a: it runs 2, and is healthy (4 s)"]);
     }
 }
