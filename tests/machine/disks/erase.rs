@@ -3,6 +3,8 @@
 use clusteros_init::appliance::action::Action;
 use clusteros_init::appliance::install_target::{self, Candidate};
 use clusteros_init::appliance::layout::{ESP, Guid, Partition, Table};
+use clusteros_init::config::disks::WantedDisks;
+use clusteros_init::config::install::{Install, Permission};
 
 use crate::machine::{Fault, Machine};
 use crate::medium::{MIB, Medium, Write};
@@ -23,12 +25,15 @@ fn windows(guid: u128) -> Medium {
 /// Boots the stick, and does what its node.yaml says. Returns whether the node is then on the disk.
 fn self_install(machine: &mut Machine) -> bool {
     machine.boot(STICK);
-    let disks = [Candidate { name: DISK.to_owned(), contents: machine.media[DISK].contents(DISK) }];
+    let contents = machine.media[DISK].contents(DISK);
+    let disks = [Candidate { name: DISK.to_owned(), description: DISK.to_owned(), serial: None, contents }];
+    let install = Install { permission: Permission::Erase, serial: None };
 
     if machine.node_disk() == Some(STICK)
-        && let Ok(disk) = install_target::choose(&disks, &[])
+        && let Ok(disk) = install_target::choose(&disks, &[], None)
     {
-        let erase = machine.media[STICK].node_yaml == ERASE && install_target::is_erasable(&disk.contents, false);
+        let erase = machine.media[STICK].node_yaml == ERASE
+            && install_target::is_erasable(&disk.contents, &install, &WantedDisks::new());
         if machine.install(DISK, erase).is_ok() {
             machine.boot(STICK);
         }
