@@ -26,7 +26,11 @@ an_invited_node_takes_its_place() {
     eventually "$generous" is_accepted 4 node1 --new-cluster || because "$(on 4 node-agent restore node1 --new-cluster 2>&1)" || return
     eventually "$generous" has_word || because "$(on 4 node-agent status)" || return
     eventually "$generous" is_one_of_three 2 || return
-    eventually "$generous" on 2 node-agent status --check
+    eventually "$generous" on 2 node-agent status --check || return
+
+    # Nothing guards or moves the former copy once the successor has its own.
+    on 4 node-agent backup now || return
+    { on 2 node-agent backup status && on 3 node-agent backup status; } | grep 'a former copy of node1'
 }
 
 check only-server-is-copied the_server_is_copied
