@@ -97,6 +97,9 @@ the_newer_of_both_places_is_restored() {
     at 2 backup now || return
     at 2 backup list --json | jq -e '[.backups[].holder] | unique | length == 2' || return
 
+    on_shelf dump latest --path "$work/n2/var/lib/cluster-os/backup/settings" "$work/n2/var/lib/cluster-os/backup/settings/node.yaml" >copied || return
+    ! grep a-password copied || return
+
     # Only the copy gets this state.
     cp n2/etc/cluster-os/node.yaml node.yaml || return
     sed -i '$d' n2/etc/cluster-os/node.yaml || return
@@ -188,6 +191,10 @@ one_command_moves_a_dead_nodes_data() {
 
 a_living_node_moves_with_its_last_write() {
     put "$(claim "$other" db)" seven || return
+    # The answer must not depend on a disk that fails.
+    mount -o remount,ro "n$other" || return
+    refuses 'or switch it off' at "$holder" remove "n$other" || return
+    mount -o remount,rw "n$other" || return
     says "to n$holder, with its last write" at "$holder" remove "n$other" || return
     has_contents "$(claim "$holder" db)" seven
 }

@@ -27,6 +27,7 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata: {name: postgresql}
 spec:
+  serviceName: postgresql
   selector: {matchLabels: {app: postgresql}}
   template:
     metadata: {labels: {app: postgresql}}

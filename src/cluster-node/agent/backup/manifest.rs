@@ -145,10 +145,25 @@ pub(super) fn stage_for_copy(
     write(MANIFEST, &serde_json::to_vec(&Manifest { auth_key: None, ..manifest(paths, config, sources) })?)
 }
 
+/// The further settings that would give a holder rights of its source.
+const LOGINS: [&str; 10] = [
+    "login.password_hash",
+    "backup.to",
+    "backup.password",
+    "backup.env",
+    "alerts",
+    "k3s.agent.token",
+    "k3s.server.token",
+    "k3s.server.agent-token",
+    "k3s.server.etcd-s3-access-key",
+    "k3s.server.etcd-s3-secret-key",
+];
+
 /// The comments go too, because one may have a former key.
 fn without_secrets(node_yaml: &[u8]) -> base::Result<String> {
     let edited = tree::edit(node_yaml, |file| {
-        KEYS.iter().chain(&["login.password_hash"]).for_each(|key| tree::remove(file, key))
+        KEYS.iter().chain(&LOGINS).for_each(|key| tree::remove(file, key));
+        LOGINS.iter().for_each(|key| tree::remove(file, &format!("roles.capabilities.{key}")));
     })?;
     let text = decode_lossy(&edited).0;
     Ok(text.split_inclusive('\n').filter(|line| !line.trim_start().starts_with('#')).collect())

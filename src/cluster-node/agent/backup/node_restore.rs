@@ -133,7 +133,8 @@ impl Successor<'_> {
 
     fn settings(&self) -> base::Result<Settings> {
         if let Some(holder) = &self.intent.holder {
-            let mut copies = locate::predecessor(self.paths, self.config, &self.intent.series).into_iter();
+            let mut copies =
+                locate::predecessor(self.paths, self.config, &self.intent.series).into_iter().map(|(_, it)| it);
             let copy = copies.find(|settings| settings.holder() == Some(holder));
             return copy.ok_or_else(|| format!("{holder}, which holds the copy, does not answer").into());
         }

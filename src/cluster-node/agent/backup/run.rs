@@ -16,7 +16,7 @@ use super::restic::{Error, Request, Restic};
 use super::saver::{Attempt, Member, Saver};
 use super::sources::{self, Source};
 use super::tree::Tree;
-use super::{aside, memory, users};
+use super::{aside, memory, mount_table, users};
 use base::logging::reason;
 use config::Config;
 use mesh::NodeId;
@@ -85,6 +85,8 @@ pub(crate) struct Outcome {
     pub unfit: Vec<Unfit>,
     /// What the repository has of the owner's directories.
     pub volumes: Vec<Volume>,
+    /// The directories that are left out, or have no state in the repository.
+    pub lacking: Vec<String>,
 }
 
 /// The repository has stopped answering. Each further command would wait a quarter of an hour for it.
@@ -295,7 +297,10 @@ impl<'a> Run<'a> {
         let coverage = Coverage::new(self.paths, self.config, &self.settings.backup);
         self.state.omissions = coverage.omissions(&self.line(), &self.borders, &self.caches);
         self.save_record()?;
-        self.outcome.volumes = self.volumes(&directories);
+        if self.settings.is_copy() {
+            self.outcome.volumes = self.volumes(&directories);
+            self.outcome.lacking = self.lacking(&directories);
+        }
         Ok(())
     }
 
@@ -346,6 +351,23 @@ impl<'a> Run<'a> {
             is_present: present.contains(&Path::new(&it.path)),
         };
         states.map(volume).collect()
+    }
+
+    /// What is none of the outcome's volumes, and has none, among the `sources` and all that they leave out.
+    fn lacking(&self, sources: &[&Path]) -> Vec<String> {
+        let mut all = sources::excluded(self.paths, self.config, &self.settings.backup, &mount_table::own());
+        all.extend(sources.iter().map(|path| path.to_path_buf()).chain(self.borders.iter().cloned()));
+        all.extend(self.config.disks.keys().map(|point| self.paths.resolve(Path::new(point))));
+
+        let saved = || self.outcome.volumes.iter().filter(|it| it.is_present).map(|it| Path::new(&it.path));
+        let all = all.iter().map(|path| backup::unrooted(self.paths, path));
+        // A machine has each kept directory at two paths, and volumes use the short one.
+        let short = |path: PathBuf| match path.strip_prefix(backup::KEPT) {
+            Ok(inner) if !inner.as_os_str().is_empty() => Path::new("/").join(inner),
+            _ => path,
+        };
+        let lacking = all.filter(|path| !saved().any(|it| it.starts_with(path))).map(short);
+        BTreeSet::from_iter(lacking.map(|path| path.to_string_lossy().into_owned())).into_iter().collect()
     }
 
     /// Records that the source `name` is not saved. Returns an error if the run cannot go on.

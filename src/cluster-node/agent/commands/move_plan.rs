@@ -23,7 +23,7 @@ use render::size;
 use upkeep::backup::copy::Kind;
 use upkeep::backup::volume;
 use upkeep::copies::adoption::{self, Adoption};
-use upkeep::copies::held::{Fate, Held, Volume};
+use upkeep::copies::held::{self, Fate, Held, Volume};
 use upkeep::copies::messages::{Offer, Request};
 use upkeep::copies::source::Holder;
 
@@ -39,6 +39,11 @@ pub(super) struct Move {
     heir: Peer,
     #[serde(skip)]
     adoption: Adoption,
+    #[serde(skip)]
+    copies: Vec<Held>,
+    /// Whether the node runs, so that its disk has writes which only a last copy brings.
+    #[serde(skip)]
+    is_alive: bool,
     /// The nodes that an earlier command has named as the heir.
     #[serde(skip)]
     rivals: Vec<Peer>,
@@ -93,6 +98,23 @@ impl<'a> Survey<'a> {
         self.offers.iter().filter(move |(_, offer)| adopts(offer)).map(|(peer, _)| *peer)
     }
 
+    /// Whether an heir fetches the data before the removal is recorded.
+    pub(super) fn is_fetched_first(&self) -> bool {
+        let mut adoptions = self.offers.iter().flat_map(|(_, offer)| &offer.adoptions);
+        adoptions.any(|it| it.fetches_first && self.leaver.ids.contains(&it.id))
+    }
+
+    /// Begins the grace of the copies that have only what the removed node had deleted. If a holder refuses, it gets a
+    /// finding.
+    pub(super) fn release_remains(&self) {
+        let has_files = |held: &Held| held.contents.iter().flat_map(|it| &it.volumes).any(|it| it.is_present);
+        for (holder, held) in locate::among(&self.offers).filter(|(_, held)| self.leaver.ids.contains(&held.id)) {
+            if !copies_of(&self.offers, &held.id).into_iter().any(has_files) {
+                drop(self.peers.ask(holder, &Request::Release(held.id.clone())));
+            }
+        }
+    }
+
     /// Ends the moves of the node's data, and returns whether there was one.
     pub(super) fn abandon(&self) -> base::Result<bool> {
         for heir in self.heirs() {
@@ -106,10 +128,7 @@ impl<'a> Survey<'a> {
     /// What moves, and where to; `None` if the node has no copy, or no node can take it.
     pub(super) fn plan(&self, move_to: Option<&str>, claimed: &[LocalVolume]) -> base::Result<Option<Move>> {
         let mut copies = Vec::from_iter(locate::among(&self.offers).filter(|(_, it)| self.leaver.ids.contains(&it.id)));
-        let adopted = Vec::from_iter(
-            copies.iter().filter(|(_, it)| matches!(it.fate, Fate::Adopted(_))).map(|(_, it)| it.id.clone()),
-        );
-        copies.retain(|(_, held)| !adopted.contains(&held.id));
+        copies.retain(|(_, held)| !held::are_adopted(&copies_of(&self.offers, &held.id)));
         copies.sort_by_key(|(_, held)| std::cmp::Reverse(held.contents.as_ref().map(|contents| contents.time)));
 
         // Of several identities with this name, the last one has the data.
@@ -143,7 +162,9 @@ impl<'a> Survey<'a> {
             step: "waiting for the removal".to_owned(),
         };
         let rivals = self.heirs().filter(|other| other.id != heir.id).cloned().collect();
-        Ok(Some(Move { to: heir.name.clone(), volumes, heir: heir.clone(), adoption, rivals }))
+        let copies = all.into_iter().cloned().collect();
+        let is_alive = self.peers.living(&adoption.id).is_some();
+        Ok(Some(Move { to: heir.name.clone(), volumes, heir: heir.clone(), adoption, copies, is_alive, rivals }))
     }
 
     /// The node that the owner has named. Otherwise an earlier heir, a new node with the same name, a holder, or any
@@ -210,11 +231,11 @@ impl Move {
 
     /// Whether a volume moves. The files of an unpinned one arrive too, but its pod does not wait for them.
     pub(super) fn covers(&self, local: &LocalVolume) -> bool {
-        let Some(path) = local.path.as_deref().map(std::path::Path::new).filter(|_| !local.is_unpinned) else {
-            return false;
-        };
+        let is_copied = |path: &&str| !local.is_unpinned && !held::lacks(&Vec::from_iter(&self.copies), path);
+        let Some(path) = local.path.as_deref().filter(is_copied).map(std::path::Path::new) else { return false };
         let is_kept = KEPT_DIRECTORIES.iter().chain(&KEPT_HOMES).any(|directory| path.starts_with(directory));
-        self.volumes.iter().any(|it| path.starts_with(&it.path) || (it.path == KEPT && is_kept))
+        let mut current = self.volumes.iter().filter(|it| !self.is_alive || (self.has_last_copy() && it.is_present));
+        current.any(|it| path.starts_with(&it.path) || (it.path == KEPT && is_kept))
     }
 
     /// A line for each directory, which begins with `verb`.
@@ -222,7 +243,7 @@ impl Move {
         let line = |it: &Volume| {
             let age = format_secs(clock::unix_time().since(it.time).as_secs());
             let state = match it.kind {
-                _ if self.has_last_copy() => "with its last write".to_owned(),
+                _ if self.has_last_copy() && it.is_present => "with its last write".to_owned(),
                 Kind::Live => format!("from a copy that is {age} old, and live: check a database in it"),
                 _ => format!("from a copy that is {age} old"),
             };
@@ -242,7 +263,16 @@ impl Move {
         for rival in &self.rivals {
             peers.ask(rival, &Request::Abandon(self.adoption.id.clone()))?;
         }
-        if self.adoption.fetches_first { self.follow(paths, |adoption| adoption.fetches_first) } else { Ok(()) }
+        if !self.adoption.fetches_first {
+            return Ok(());
+        }
+
+        self.follow(paths, |adoption| adoption.fetches_first)?;
+        let offer = peers.offer(&self.heir).unwrap_or_default();
+        if offer.adoptions.iter().all(|it| it.id != self.adoption.id) {
+            bail!("the move was cancelled");
+        }
+        Ok(())
     }
 
     /// Logs the steps of the heir, while it has the adoption and that `goes_on`.
@@ -264,17 +294,29 @@ impl Move {
     }
 
     /// Waits until the heir has ended.
-    pub(super) fn await_end(&self, paths: &Paths) -> base::Result<()> {
+    pub(super) fn await_end(&mut self, paths: &Paths) -> base::Result<()> {
         self.follow(paths, |_| true)?;
 
         let peers = Peers::read(paths)?;
         let offers = peers.offers();
-        let mut copies = locate::among(&offers).filter(|(_, held)| held.id == self.adoption.id).peekable();
-        if copies.peek().is_some() && !copies.any(|(_, held)| matches!(held.fate, Fate::Adopted(_))) {
+        let copies = copies_of(&offers, &self.adoption.id);
+        if !held::are_adopted(&copies) {
             bail!("it is removed, but the move of its data was given up; repeat the command");
+        }
+        // A node that does not answer is removed without a drain, and so without a last copy.
+        if self.adoption.has_kubernetes && newest_time(&copies) <= newest_time(&Vec::from_iter(&self.copies)) {
+            self.adoption.has_last_copy = false;
         }
         Ok(())
     }
+}
+
+fn copies_of<'a>(offers: &'a [(&Peer, Offer)], id: &NodeId) -> Vec<&'a Held> {
+    offers.iter().filter_map(|(_, offer)| offer.copy_of(id)).collect()
+}
+
+fn newest_time(copies: &[&Held]) -> Option<UnixTime> {
+    copies.iter().filter_map(|held| Some(held.contents.as_ref()?.time)).max()
 }
 
 /// Fails if the node with this name or id is up, and holds the last copy of another.

@@ -172,12 +172,12 @@ impl<'a> Job<'a> {
             Some(servers) => submit(servers, &Request::Cancel(self.ids.clone()), &[]).map(drop),
             None => Err(unchanged(Refusal::NotRecorded)),
         };
-        if cancelled.is_err() && !self.is_expelled {
+        let (peers, leaver) = (Peers::read(self.paths)?, self.leaver(servers));
+        let survey = Survey::take(&peers, &leaver);
+        if cancelled.is_err() && !self.is_expelled && !survey.is_fetched_first() {
             return cancelled;
         }
-
-        let had_move = Survey::take(&Peers::read(self.paths)?, &self.leaver(servers)).abandon()?;
-        if had_move { Ok(()) } else { cancelled }
+        if survey.abandon()? { Ok(()) } else { cancelled }
     }
 
     /// Plans the move of the node's data, asks, and removes the node. Returns the volumes that are lost, and the move.
@@ -213,7 +213,13 @@ impl<'a> Job<'a> {
             confirm(&self.question(!volumes.is_empty() || !last_copies.is_empty(), moved.as_ref()))?;
         }
 
-        let Some(moved) = moved else { return self.perform(servers, false).map(|()| (volumes, None)) };
+        let Some(mut moved) = moved else {
+            self.perform(servers, false)?;
+            if volumes.is_empty() && !self.is_own {
+                survey.release_remains();
+            }
+            return Ok((volumes, None));
+        };
         moved.order(self.paths, &peers).map_err(unchanged)?;
         self.perform(servers, moved.has_last_copy())?;
         // No node answers one that is expelled.

@@ -30,11 +30,13 @@ pub(super) fn command(host: &Host, args: &RestoreArgs) -> Result<(), Failure> {
 
     let backups = Settings::of(paths, config).map_err(failed)?;
     let copy = locate::predecessor(paths, config, from.unwrap_or(name)).into_iter().next();
-    if let (Some(_), Some(holder)) = (&backups, copy.as_ref().and_then(Settings::holder)) {
-        let remedy = format!("afterwards, 'node-agent restore --volume VOLUME --from {name}' takes the newest state");
+    if let (Some(_), Some((id, settings))) = (&backups, &copy) {
+        let holder = settings.holder().unwrap_or_default();
+        let remedy =
+            format!("afterwards, 'node-agent restore --volume VOLUME --from {name}/{id}' takes the newest state");
         info!("{} has a copy that may be newer than the backup; {remedy}", printable(holder));
     }
-    let settings = required(Ok(backups.or(copy))).map_err(failed)?;
+    let settings = required(Ok(backups.or(copy.map(|(_, settings)| settings)))).map_err(failed)?;
     let request = RestoreRequest { name, from, is_new_cluster: args.new_cluster, at, is_confirmed: args.yes };
     restore_request::submit(paths, config, settings, &request).map_err(failed)
 }

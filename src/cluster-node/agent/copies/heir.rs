@@ -1,6 +1,7 @@
 //! Performs the [`Adoption`]s of this node: waits until the source is removed, fetches its data, and only then has a
 //! server point the PersistentVolumes here. Each step may be interrupted and repeated.
 
+use std::path::Path;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -21,11 +22,11 @@ use k3s_policy::removal::messages::{Answer, Request};
 use k3s_policy::removal::rebinding::StrandedVolume;
 use k3s_policy::removal::record::Stage;
 use node::state::copies::{self, ADOPTIONS};
-use node::state::expelled;
+use node::state::{backup, expelled};
 use node::{Paths, clock};
 use upkeep::backup::volume;
 use upkeep::copies::adoption::{self, Adoption};
-use upkeep::copies::held::{Fate, Held};
+use upkeep::copies::held::{self, Fate, Held};
 use upkeep::copies::messages;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -64,8 +65,7 @@ impl Heir<'_> {
     fn perform(&mut self) -> base::Result<()> {
         if self.adoption.fetches_first {
             let peers = Peers::read(self.paths)?;
-            // A damaged volume must not prevent the removal. It is tried again below.
-            drop(self.fetch(&peers, &self.copies(&peers)?));
+            self.fetch(&peers, &self.copies(&peers)?)?;
             let now = clock::unix_time();
             self.change(|stored| (stored.fetches_first, stored.accepted) = (false, now))?;
         }
@@ -89,7 +89,7 @@ impl Heir<'_> {
 
         // One volume that cannot be fetched does not hold up the other apps.
         let fetched = self.fetch(&peers, &found);
-        self.rebind(&peers)?;
+        self.rebind(&peers, &found)?;
         fetched?;
 
         for (holder, _) in found {
@@ -170,9 +170,12 @@ impl Heir<'_> {
             }
 
             let name = volume::name(&volume.path);
-            self.publish(&format!("fetching {name}"))?;
             let (holder, held) = &found[index];
+            if backup::is_running(self.paths) {
+                self.publish("waiting for its own backup")?;
+            }
             let lock = Lock::take(self.paths)?;
+            self.publish(&format!("fetching {name}"))?;
             let arrival = peers.reading(self.config, holder, held).and_then(|settings| {
                 let wanted = inheritance::Wanted { adoption: &self.adoption, path: &volume.path, is_stranded };
                 inheritance::fetch(self.paths, self.config, &settings, &lock, &wanted)
@@ -190,10 +193,14 @@ impl Heir<'_> {
         if failures.is_empty() { Ok(()) } else { Err(failures.join(", and ").into()) }
     }
 
-    fn rebind(&mut self, peers: &Peers) -> base::Result<()> {
+    fn rebind(&mut self, peers: &Peers, found: &[(&Peer, Held)]) -> base::Result<()> {
         let places = inheritance::settle(self.paths, &self.adoption.arrived);
-        let moved =
-            Vec::<StrandedVolume>::from_iter(self.adoption.volumes.iter().filter_map(|it| it.relocated(&places)));
+        let copies = Vec::from_iter(found.iter().map(|(_, held)| held));
+        // A volume whose files have not come stays lost: its pod would get an empty directory, or one of this node.
+        let is_copied = |it: &&StrandedVolume| it.path().is_some_and(|path| !held::lacks(&copies, path));
+        let is_here = |it: &StrandedVolume| it.path().is_some_and(|path| self.paths.resolve(Path::new(path)).exists());
+        let relocated = self.adoption.volumes.iter().filter(is_copied).filter_map(|it| it.relocated(&places));
+        let moved = Vec::from_iter(relocated.filter(is_here));
         for volume in moved {
             self.publish(&format!("pointing the volume {} here", volume.name()))?;
             match self.ask_server(&Request::Rebind(volume, peers.own_id().clone()))? {

@@ -6,6 +6,7 @@ use log::warn;
 
 use super::peers::{Peer, Peers};
 use config::Config;
+use mesh::NodeId;
 use node::Paths;
 use node::state::backup::Settings;
 use upkeep::copies::held::{Fate, Held};
@@ -27,16 +28,16 @@ pub(crate) fn among<'a, 'b>(offers: &'b [(&'a Peer, Offer)]) -> impl Iterator<It
 /// newest is the first. A node that is in no mesh finds none.
 pub(crate) fn settings(paths: &Paths, config: &Config, from: Option<&str>) -> Vec<Settings> {
     let Ok(peers) = Peers::read(paths) else { return Vec::new() };
-    open(&peers, config, from.unwrap_or(peers.own_id().as_str()), |_| true)
+    open(&peers, config, from.unwrap_or(peers.own_id().as_str()), |_| true).into_iter().map(|(_, it)| it).collect()
 }
 
 /// Like [`settings`], for the restore of a whole node. This node may have that name too, and a copy of its own.
-pub(crate) fn predecessor(paths: &Paths, config: &Config, from: &str) -> Vec<Settings> {
+pub(crate) fn predecessor(paths: &Paths, config: &Config, from: &str) -> Vec<(NodeId, Settings)> {
     let Ok(peers) = Peers::read(paths) else { return Vec::new() };
     open(&peers, config, from, |held| held.id != *peers.own_id())
 }
 
-fn open(peers: &Peers, config: &Config, from: &str, is_wanted: impl Fn(&Held) -> bool) -> Vec<Settings> {
+fn open(peers: &Peers, config: &Config, from: &str, is_wanted: impl Fn(&Held) -> bool) -> Vec<(NodeId, Settings)> {
     let offers = peers.offers();
     let id = from.split_once('/').map_or(from, |(_, id)| id);
     let mut found =
@@ -52,7 +53,7 @@ fn open(peers: &Peers, config: &Config, from: &str, is_wanted: impl Fn(&Held) ->
     let mut all = Vec::new();
     for (holder, held) in found {
         match peers.reading(config, holder, held) {
-            Ok(settings) => all.push(settings),
+            Ok(settings) => all.push((held.id.clone(), settings)),
             Err(cause) => warn!("unable to open a copy: {cause}; going on without it"),
         }
     }

@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use super::peers::{Peer, Peers, REQUEST, RESPONSE};
 use super::store::{self, Shelf};
-use crate::backup::sources;
+use crate::backup::{restic, sources};
 use crate::envelope;
 use base::logging::reason;
 use base::{Error, bail};
 use config::Config;
 use mesh::NodeId;
-use node::state::copies::{self, ADOPTIONS, LAST_COPY, Record, SCHEDULE, STORE};
+use node::state::copies::{self, ADOPTIONS, LAST_COPY, Record, SERVED, STORE};
 use node::state::{backup, node_restore};
 use node::{Host, Paths, clock};
 use upkeep::copies::adoption::Adoption;
@@ -51,6 +51,9 @@ fn answer(host: &Host, peers: &Peers, client: &Peer, request: Request) -> base::
         Request::Release(source) => release(paths, peers, client, &source)?,
         Request::Adopt(adoption) => {
             require_willing(paths, config)?;
+            if restic::is_too_old() {
+                bail!("its restic is too old to fetch the data; name another node with --move-to");
+            }
             adopt(paths, adoption)?;
         }
         Request::Abandon(source) => {
@@ -110,7 +113,7 @@ fn last_copy(paths: &Paths, config: &Config, number: u64) -> base::Result<Answer
         bail!("it is being restored");
     }
 
-    match SCHEDULE.intact(paths).and_then(|state| state.last_copy) {
+    match SERVED.intact(paths) {
         Some((served, None)) if served == number => Ok(Answer::Done),
         Some((served, Some(failure))) if served == number => Err(failure.into()),
         _ => {

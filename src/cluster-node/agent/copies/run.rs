@@ -10,7 +10,7 @@ use base::{Error, bail};
 use config::Config;
 use network::connection::current;
 use node::state::backup::{self, KEPT};
-use node::state::copies::{LAST_COPY, SCHEDULE};
+use node::state::copies::{LAST_COPY, SCHEDULE, SERVED};
 use node::state::{expelled, node_restore};
 use node::{Node, Paths, clock};
 use upkeep::backup::node_restore::ItemState;
@@ -29,11 +29,11 @@ pub(crate) enum Urgency {
 /// Whether the schedule, the removal of the holder or a request for a last copy calls for a run.
 pub(crate) fn is_due(paths: &Paths, state: &State) -> bool {
     let now = clock::unix_time();
-    state.due(now) <= now || is_last_copy_wanted(paths, state) || (state.attempts == 0 && has_lost_holder(paths, state))
+    state.due(now) <= now || is_last_copy_wanted(paths) || (state.attempts == 0 && has_lost_holder(paths, state))
 }
 
-pub(super) fn is_last_copy_wanted(paths: &Paths, state: &State) -> bool {
-    LAST_COPY.intact(paths).is_some_and(|number| state.last_copy.as_ref().is_none_or(|(served, _)| *served != number))
+pub(super) fn is_last_copy_wanted(paths: &Paths) -> bool {
+    LAST_COPY.intact(paths).is_some_and(|number| SERVED.intact(paths).is_none_or(|(served, _)| served != number))
 }
 
 fn has_lost_holder(paths: &Paths, state: &State) -> bool {
@@ -45,15 +45,19 @@ fn has_lost_holder(paths: &Paths, state: &State) -> bool {
 pub(crate) fn run(paths: &Paths, config: &Config, lock: &Lock, urgency: Urgency) -> State {
     let mut state = SCHEDULE.intact(paths).unwrap_or_default();
     let request = LAST_COPY.intact(paths);
-    let urgency = if is_last_copy_wanted(paths, &state) { Urgency::Now } else { urgency };
+    let urgency = if is_last_copy_wanted(paths) { Urgency::Now } else { urgency };
     state.begin(clock::unix_time());
     store(paths, &state);
 
     if let Err(cause) = attempt(paths, config, lock, urgency, &mut state) {
         state.fail(clock::unix_time(), cause.to_string());
     }
-    state.last_copy = request.map(|number| (number, state.shortcoming()));
     store(paths, &state);
+    if let Some(number) = request
+        && let Err(error) = SERVED.write(paths, &(number, state.shortcoming()))
+    {
+        warn!("unable to write {}: {}; the last copy is repeated", SERVED.path(paths).display(), reason(&error));
+    }
     state
 }
 
@@ -95,7 +99,8 @@ fn attempt(paths: &Paths, config: &Config, lock: &Lock, urgency: Urgency, state:
     let mut volumes = outcome.volumes;
     volumes.retain(|volume| volume.path != KEPT || backup::has_kept_data(paths, config));
     let has_data = volumes.iter().any(|volume| volume.kind.has_data()) || sources::is_only_server(paths);
-    let contents = Contents { time: began, volumes, is_needed: has_data && !config.roles.is_ephemeral() };
+    let is_needed = has_data && !config.roles.is_ephemeral();
+    let contents = Contents { time: began, volumes, lacking: outcome.lacking, is_needed };
     peers.ask(holder, &Request::Report(contents))?;
     state.end(began, length, failure);
     if state.is_whole() {

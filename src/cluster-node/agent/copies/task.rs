@@ -189,7 +189,7 @@ impl Task for Runner {
         let is_on_trial = appliance_status::read(paths).is_some_and(|status| status.may_roll_back());
         let is_free = Instant::now() >= self.not_before && !is_on_trial && !backup::is_running(paths);
         // The child also releases the disk snapshot that a killed run has left.
-        if run::is_last_copy_wanted(paths, &state) || (is_free && (run::is_due(paths, &state) || frozen::exists())) {
+        if run::is_last_copy_wanted(paths) || (is_free && (run::is_due(paths, &state) || frozen::exists())) {
             run_child(paths, "copy");
             if copies::own(paths, config) == Some(state) {
                 self.not_before = Instant::now() + FAILURE_PAUSE;

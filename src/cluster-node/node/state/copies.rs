@@ -34,6 +34,8 @@ pub const ADOPTIONS: JsonFile<Vec<Adoption>> =
     JsonFile::new(|paths| paths.state("adoptions.json"), "a move of volumes has stopped; repeat 'node-agent remove'");
 /// The number of the request for a last copy.
 pub const LAST_COPY: JsonFile<u64> = JsonFile::volatile(|paths| paths.runtime("last-copy.json"));
+/// The last such number that a run has served, and the failure of that run. A node that leaves may have a broken disk.
+pub const SERVED: JsonFile<(u64, Option<String>)> = JsonFile::volatile(|paths| paths.runtime("last-copy-served.json"));
 
 /// Changes [`ADOPTIONS`], which the agent and its child both write.
 pub fn change_adoptions(paths: &Paths, change: impl FnOnce(&mut Vec<Adoption>)) -> io::Result<()> {

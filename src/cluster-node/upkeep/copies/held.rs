@@ -1,5 +1,6 @@
 //! What a holder knows of a copy, and when it may delete one.
 
+use std::path::Path;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -30,6 +31,8 @@ pub struct Contents {
     #[serde(with = "base::time::seconds")]
     pub time: UnixTime,
     pub volumes: Vec<Volume>,
+    /// The directories of which it has no state, although one of its volumes may seem to contain them.
+    pub lacking: Vec<String>,
     /// Whether it has files of the owner or etcd, and its source is not ephemeral.
     pub is_needed: bool,
 }
@@ -106,6 +109,18 @@ impl Held {
     }
 }
 
+/// Whether the newest of a node's `copies` lacks the directory `path`.
+pub fn lacks(copies: &[&Held], path: &str) -> bool {
+    let newest = copies.iter().filter_map(|held| held.contents.as_ref()).max_by_key(|contents| contents.time);
+    newest.is_some_and(|contents| contents.lacking.iter().any(|top| Path::new(path).starts_with(top)))
+}
+
+/// Whether a node's `copies` need no heir any more. An outdated one without data ends by itself, which proves nothing.
+pub fn are_adopted(copies: &[&Held]) -> bool {
+    let is_adopted = |held: &&Held| matches!(held.fate, Fate::Adopted(_));
+    copies.iter().all(is_adopted) || copies.iter().any(|held| is_adopted(held) && held.is_needed())
+}
+
 /// The order in which copies give way, each only if it [is spare](Held::is_spare): what is needed least goes first.
 pub fn sacrifices(all: &[Held]) -> Vec<(&Held, Part)> {
     let (mut current, former): (Vec<_>, Vec<_>) = all.iter().partition(|held| held.fate == Fate::Current);
@@ -125,7 +140,7 @@ mod tests {
 
     fn held(name: &str, bytes: u64, fate: Fate) -> Held {
         let volume = Volume { path: "/data".to_owned(), bytes, time: NOW, kind: Kind::Complete, is_present: true };
-        let contents = Some(Contents { time: NOW, volumes: vec![volume], is_needed: true });
+        let contents = Some(Contents { time: NOW, volumes: vec![volume], lacking: Vec::new(), is_needed: true });
         Held { id: NodeId::of(&[1; 32]), name: name.to_owned(), contents, fate }
     }
 
@@ -137,6 +152,22 @@ mod tests {
         assert!(!released.is_spare(|| false));
         assert!(held("a", 1, Fate::Adopted(NOW)).is_spare(|| false));
         assert!(!held("a", 1, Fate::Current).is_expired(NOW + 1000 * DAY));
+    }
+
+    #[test]
+    fn an_ended_stub_does_not_hide_the_good_copy() {
+        let stub = Held { contents: None, ..held("a", 0, Fate::Adopted(NOW)) };
+        let good = held("a", 1, Fate::Current);
+        assert!(!are_adopted(&[&stub, &good]));
+        assert!(are_adopted(&[&held("a", 1, Fate::Adopted(NOW)), &good]));
+    }
+
+    #[test]
+    fn a_disk_without_a_state_is_lacking_with_all_below_it() {
+        let mut copy = held("a", 1, Fate::Current);
+        copy.contents.as_mut().unwrap().lacking.push("/mnt/big".to_owned());
+        assert!(lacks(&[&copy], "/mnt/big/photos"));
+        assert!(!lacks(&[&copy], "/mnt/bigger"));
     }
 
     #[test]

@@ -50,8 +50,6 @@ pub struct State {
     /// The number of attempts since a run has saved anything.
     pub attempts: u32,
     pub trouble: Option<Trouble>,
-    /// The number of the last request for a last copy that a run has served, and the failure of that run.
-    pub last_copy: Option<(u64, Option<String>)>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]

@@ -163,7 +163,7 @@ impl<'a> Restic<'a> {
                 self.read(&arguments, Timeout::None)?
             }
             Err(Error::WrongPassword) if self.with_placeholder().probe().is_ok() => return Err(Error::Placeholder),
-            Err(Error::Failed(_)) if self.is_too_old() => return Err(Error::TooOld),
+            Err(Error::Failed(_)) if is_too_old() => return Err(Error::TooOld),
             list => list?,
         };
 
@@ -185,12 +185,6 @@ impl<'a> Restic<'a> {
     /// Fails soon if the repository cannot be used.
     pub(super) fn probe(&self) -> Result<(), Error> {
         self.locks().map(drop)
-    }
-
-    fn is_too_old(&self) -> bool {
-        let version = subprocess::stdout_of(Path::new("restic"), &["version"]);
-        let minor = version.strip_prefix("restic 0.").and_then(|rest| number::<u32>(rest.split('.').next()?));
-        minor.is_some_and(|minor| minor < MIN_VERSION)
     }
 
     pub(super) fn init(&self) -> Result<(), Error> {
@@ -320,6 +314,12 @@ impl<'a> Restic<'a> {
             refused: errors.refused,
         }
     }
+}
+
+pub(crate) fn is_too_old() -> bool {
+    let version = subprocess::stdout_of(Path::new("restic"), &["version"]);
+    let minor = version.strip_prefix("restic 0.").and_then(|rest| number::<u32>(rest.split('.').next()?));
+    minor.is_some_and(|minor| minor < MIN_VERSION)
 }
 
 /// Passes on the progress in a line of `restic restore`, and remembers the line. Ignores a line that is no report.
