@@ -38,7 +38,7 @@ const FAILURE_PAUSE: Duration = Duration::from_secs(10 * 60);
 
 /// Starts the tasks, unless the node is of a kind that has no copies. Such a node gets no timer for them.
 pub(crate) fn spawn(runtime: &Runtime, paths: &Paths, node: &Node) {
-    if !node.config.is_k3s_enabled() && !(paths.is_machine() && copies::has_restic()) {
+    if !(node.config.is_k3s_enabled() || (paths.is_machine() && copies::has_restic())) {
         return;
     }
 
