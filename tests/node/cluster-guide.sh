@@ -92,6 +92,7 @@ keys() {
     follow 'node-agent expel' on_host node1 || return
     follow_until_it_works 'status --check' on_host node1 || return
     follow 'guest list' on_host node1 || return
+    follow 'node-agent remove' on_host node1 || return
 
     next_guide keys 'Rotate the key' || return
     follow 'keys rotate' on_host node1 || return
