@@ -83,7 +83,8 @@ leaves() {
     done
     inside test -e /etc/shadow -a ! -e $state/keyring || because "it has lost its login, or has a key" || return
     inside sh -c "sed 's,^  auth_key:,& $(openssl rand -base64 32),' /etc/cluster-os/node.yaml | node-agent config apply -" || return
-    within "$generous" cluster_key
+    within "$generous" cluster_key || return
+    within "$generous" inside node-agent config confirm
 }
 
 erases() {
