@@ -110,11 +110,12 @@ fn the_child_of_a_killed_orphan_gets_term_before_its_cgroup_is_killed() {
         [unit.web]
         exec = ["sh", "-c", 'sh -c "$DEAF" & exec sleep 1000']
         kill = "main"
-        env.DEAF = 'trap "" TERM; env --default-signal sh -c "$SERVER"; true'
+        env.DEAF = 'sh -c "$SERVER" & trap "" TERM; echo deaf >@/parent; wait'
         env.SERVER = 'trap "echo TERM >>@/got; exit" TERM; echo up >>@/got; sleep 1000 & wait'
     "#;
     let tree = Tree::new("below");
     let mut node = tree.node("below", table, "");
+    node.wait_for("parent", "deaf");
     node.wait_for("got", "up");
 
     node.signal(libc::SIGTERM);
