@@ -1,6 +1,9 @@
 # Functions for the scenarios that back nodes up and restore them. They need those of run.sh.
 # shellcheck shell=bash disable=SC2154
 
+# shellcheck source=tests/kubernetes/claims.sh
+. "$(dirname "${BASH_SOURCE[0]}")/claims.sh"
+
 volume=/var/lib/rancher/k3s/storage/pvc-1_default_db
 settings="backup: {to: 'rest:http://${LAB_NET%.*}.99:8000', password: a-password}"
 
@@ -22,22 +25,7 @@ local_volume() {
     local claim=${2:-db} name=pvc-${3:-1}
     local volume=${volume%/*}/${name}_default_$claim
     on "$1" sh -c "mkdir -p $volume && chown 999 $volume" || return
-    kube apply -f - <<END
-apiVersion: v1
-kind: PersistentVolume
-metadata: {name: $name}
-spec:
-  capacity: {storage: 1Gi}
-  accessModes: [ReadWriteOnce]
-  local: {path: $volume}
-  claimRef: {namespace: default, name: $claim}
-  nodeAffinity: {required: {nodeSelectorTerms: [{matchExpressions: [{key: kubernetes.io/hostname, operator: In, values: [node$1]}]}]}}
----
-apiVersion: v1
-kind: PersistentVolumeClaim
-metadata: {name: $claim}
-spec: {accessModes: [ReadWriteOnce], volumeName: $name, resources: {requests: {storage: 1Gi}}}
-END
+    claim_directory "node$1" "$volume"
 }
 
 # `new_node K [LINE...]` starts a computer with an empty disk, which knows neither a name, a key nor another node. The

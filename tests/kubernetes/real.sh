@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Tests three servers with a real k3s, in the lab of images/lab.sh: an app, a power cut, a patch release, the loss of
-# one disk and of all, removals, an agent, and restores of etcd. Then come the steps of real-manual.sh. It needs
-# root on Debian or Ubuntu, 6 GB of memory, 15 GB of disk, and about an hour.
+# one disk and of all, removals, an agent, and restores of etcd. Then come real-manual.sh and the scenario `moves`.
+# It needs root on Debian or Ubuntu, 6 GB of memory, 15 GB of disk, and about an hour.
 # It changes no sysctl that the nodes share with the host.
 #
 #   tests/kubernetes/real.sh [VERSION]   a version such as v1.36.2+k3s1; the default is `stable`
@@ -67,7 +67,7 @@ ready() {
         lay_node "$k" "${earlier:-$version}" "$yaml" -NODE_JOIN || return
     done
     lab up 3 --k3s "$downloads/$version" "${options[@]}" || return
-    serve_lan || return
+    [ -e "/run/netns/${LAB_BRIDGE}r" ] || serve_lan || return
     settle "$generous" 1 2 3 || return
 
     ((internet && minor >= 26)) || return 0
@@ -352,6 +352,14 @@ lost_quorum() {
 }
 sees_no_server() { on "$1" node-agent peers --json | jq -e '[.peers[] | select(.k3s and .status == "alive")] == []'; }
 
+# --- moves ---------------------------------------------------------------------------------------------------------
+
+# The scenario `moves` leaves one node, so it gets a cluster of its own.
+moves_cluster() {
+    cut_all_power
+    earlier='' ready
+}
+
 # --- the run -------------------------------------------------------------------------------------------------------
 
 prepare_host() {
@@ -418,6 +426,13 @@ for step in "${steps[@]}" "${manual_steps[@]}"; do
     cat "$checks/figures"
     [ "$failed" = 0 ] || break
 done
+if ! command -v micromamba >/dev/null; then
+    skip moves "micromamba, which fetches PostgreSQL, is not installed"
+else
+    step moves-cluster moves_cluster
+    # shellcheck source=tests/kubernetes/scenarios/moves.sh
+    [ "$failed" != 0 ] || . "$bed_sources/scenarios/moves.sh"
+fi
 [ "$failed" = 0 ] || write_support
 name_omissions
 summary
