@@ -48,6 +48,9 @@ pub struct Boots {
     running: Option<String>,
     /// The last crashes, the oldest first.
     crashes: Vec<Crash>,
+    /// Whether the last agent obeys the mark of `node-agent leave`. 0.4.1 does not, and drops this field as it starts.
+    #[serde(default)]
+    pub obeys_leave: bool,
 }
 
 impl Boots {

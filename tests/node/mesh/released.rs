@@ -165,6 +165,22 @@ fn a_node_of_the_last_release_is_upgraded_and_rolled_back_with_its_files() {
     }
 }
 
+/// Tags: last-release
+#[test]
+fn a_node_that_the_last_release_has_brought_back_after_a_leave_stays_a_member() {
+    need!(no_releases());
+    let mut cluster = cluster(&[THIS, THIS]);
+    cluster.run(2, &["leave"]);
+
+    for version in [LAST, THIS] {
+        let mut node = cluster.shut_down(2);
+        node.programs = version.and_then(programs);
+        cluster.power_on(2, node);
+        await_connected(&[&cluster[1], &cluster[2]]);
+    }
+    assert!(cluster[1].node.reaches(&cluster[2].node));
+}
+
 #[test]
 fn one_warning_names_the_older_nodes_until_each_is_upgraded() {
     need!(no_releases());

@@ -45,6 +45,7 @@ pub fn start(paths: &Paths) -> Result<(), Failure> {
         replace_former_interface(paths, &node);
     }
 
+    left::end_if_ignored(paths);
     boots::start(paths);
     let ended = serve(paths, node);
     outputs::store_failed_jobs(paths);

@@ -48,7 +48,11 @@ pub fn start(paths: &Paths) {
     let Some(boot) = present_boot() else { return };
     let paths = paths.clone();
     writer::write(FILE.path(&paths), move || {
-        FILE.update(&paths, |boots| record_boot(&paths, boots, &boot)).map(drop).map_err(|error| {
+        let start = |boots: &mut Boots| {
+            record_boot(&paths, boots, &boot);
+            boots.obeys_leave = true;
+        };
+        FILE.update(&paths, start).map(drop).map_err(|error| {
             format!("unable to write {}: {}; a crash may go unreported", FILE.path(&paths).display(), reason(&error))
         })
     });

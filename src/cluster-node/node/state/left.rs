@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use log::warn;
 
-use super::seeds;
+use super::{boots, seeds};
 use crate::files::{self, Location};
 use crate::{Failure, Paths, lock};
 use base::logging::reason;
@@ -31,7 +31,9 @@ pub fn begin(paths: &Paths) -> io::Result<()> {
 
 pub fn store(paths: &Paths) {
     let path = paths.state(NAME);
-    match files::replace(&path, "", false, Location::State) {
+    // The agent of this version may not have started yet.
+    let obeyed = boots::FILE.update(paths, |boots| boots.obeys_leave = true);
+    match obeyed.and_then(|_| files::replace(&path, "", false, Location::State)) {
         Ok(()) => files::remove_or_warn(&paths.runtime(NAME), "the next join removes it"),
         Err(error) => warn!("unable to write {}: {}; a reboot brings this node back", path.display(), reason(&error)),
     }
@@ -40,6 +42,14 @@ pub fn store(paths: &Paths) {
 /// Ends the state. If the disk takes no writes, the node stays out.
 pub fn end(paths: &Paths) -> io::Result<()> {
     marks(paths).iter().rev().filter(|mark| mark.exists()).try_for_each(fs::remove_file)
+}
+
+/// Ends the state if 0.4.1 has run since it began: that version joins at each start. Comes before [`boots::start`].
+pub fn end_if_ignored(paths: &Paths) {
+    let was_ignored = paths.state(NAME).exists() && boots::FILE.intact(paths).is_some_and(|boots| !boots.obeys_leave);
+    if was_ignored && let Err(error) = end(paths) {
+        warn!("unable to remove {}: {}; this node stays out", paths.state(NAME).display(), reason(&error));
+    }
 }
 
 /// The command that ends the state.
