@@ -34,6 +34,7 @@ const SOURCES: &[Source] = &[
     k3s::k3s_binary::version_findings,
     k3s::restart_findings,
     k3s::split_findings,
+    k3s::forwarding_findings,
     k3s::app_findings,
     k3s::theft_findings,
     k3s::killed_pod_findings,

@@ -64,7 +64,7 @@ pub use token::{server_token, token};
 pub use transition::{has_joined, setup_findings};
 pub use trial_checks::RunChecks;
 pub use watch::addons::replicate_addons;
-pub use watch::apps::app_findings;
+pub use watch::apps::{app_findings, forwarding_findings};
 pub use watch::contact::keep_contact;
 pub use watch::inspector::inspector;
 pub use watch::readiness::{self, condition, kubernetes_node};

@@ -146,3 +146,36 @@ fn an_error_names_the_address_and_the_cause() {
     let foreign = "the certificate of the API at 127.0.0.1:6443 is not from the CA that this node knows";
     assert_eq!(error_with(&sandbox, &good), foreign);
 }
+
+#[test]
+fn a_node_with_pods_that_forwards_nothing_says_so() {
+    need!(kit::no_namespaces());
+    let mut sandbox = server("forwarding");
+    sandbox.write(KUBELET, &kubeconfig("kubelet"));
+    let api = sandbox.before.clone();
+
+    for (link, forwards, is_reported) in [("cni0", 0, true), ("cni0", 1, false), ("other0", 0, false)] {
+        sandbox.before = format!(
+            "{api}ip link add {link} type veth peer name pod && echo {forwards} >/proc/sys/net/ipv4/ip_forward || exit 99\n"
+        );
+        let status = sandbox.run(&["status", "--json"]).out;
+        assert_eq!(status.contains("net.ipv4.ip_forward to 0"), is_reported, "{link}, {forwards}: {status}");
+    }
+}
+
+/// The first server's etcd answers, and the API of this one does not.
+#[test]
+fn only_a_server_with_the_data_of_etcd_counts_for_the_quorum() {
+    need!(kit::no_namespaces());
+    let mut sandbox = server("second");
+    sandbox.write(KUBELET, &kubeconfig("kubelet"));
+    sandbox.write("api.sh", "echo starting; exit 1");
+    // 094C is the port 2380 in hexadecimal.
+    sandbox.before += "ip route add unreachable 10.42.0.1 || exit 99
+        setpriv --pdeathsig KILL busybox nc -ll -p 2380 -e true >/dev/null 2>&1 &
+        until grep -qs ':094C ' /proc/net/tcp /proc/net/tcp6; do sleep 0.01; done\n";
+    assert_eq!(state(&sandbox)["why"], "the API at 127.0.0.1:6443 answers with HTTP 503: starting");
+
+    sandbox.write("var/lib/rancher/k3s/server/db/etcd/member/wal/0.wal", "");
+    kit::assert_contains(state(&sandbox)["why"].to_string(), "etcd needs 2 of its 2 servers");
+}

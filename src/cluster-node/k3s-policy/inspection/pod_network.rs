@@ -87,6 +87,12 @@ fn finding(node: &str, from: &str, fallback: &str) -> Finding {
     Finding::warning(Kind::Kubernetes, format!("pod-network/{node}"), text, remedy)
 }
 
+/// For a node with pods whose `net.ipv4.ip_forward` is 0. Each start of k3s sets it.
+pub fn no_forwarding() -> Finding {
+    let text = "the pods of this node are out of reach: something has set net.ipv4.ip_forward to 0";
+    Finding::warning(Kind::Kubernetes, "forwarding", text, "run 'initctl restart k3s', and look at /etc/sysctl.d")
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::{from_value, json};

@@ -1,6 +1,6 @@
 //! Inspects this host, and repairs it for k3s.
 
-mod changes;
+pub(crate) mod changes;
 pub(crate) mod facts;
 mod overlayfs_probe;
 mod prepare;

@@ -1,5 +1,5 @@
-//! Checks what apps rely on, from this server: the pod network, and its own manifests. Both judgements span several
-//! rounds, so their state is stored with the findings, and outlasts a restart of `node-agent`.
+//! Checks what apps rely on: the pod network, and a server's own manifests. A server's judgements span several rounds,
+//! so their state is stored with the findings, and outlasts a restart of `node-agent`.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -14,6 +14,7 @@ use crate::drain::client::in_parallel;
 use crate::installation::enabled_role;
 use crate::kubernetes::{Api, deadline};
 use crate::options;
+use crate::requirements::changes::sysctl_file;
 use base::{Time, UnixTime};
 use config::Config;
 use findings::Finding;
@@ -53,6 +54,15 @@ pub fn app_findings(paths: &Paths, config: Option<&Config>) -> Vec<Finding> {
         Some(last) if last.is_valid() && config.and_then(enabled_role) == Some(Role::Server) => last.findings,
         _ => Vec::new(),
     }
+}
+
+/// The finding that this node routes nothing to or from its pods. The pings of a round do not show that, since they end
+/// at the node itself.
+pub fn forwarding_findings(_: &Paths, config: Option<&Config>) -> Vec<Finding> {
+    let setting = |key: &str| fs::read_to_string(sysctl_file(key)).ok();
+    let has_pods = config.and_then(enabled_role).is_some() && setting("net.ipv4.conf.cni0.forwarding").is_some();
+    let is_off = setting("net.ipv4.ip_forward").is_some_and(|value| value.trim() == "0");
+    if has_pods && is_off { vec![pod_network::no_forwarding()] } else { Vec::new() }
 }
 
 /// Runs one round.
