@@ -62,6 +62,8 @@ sends_a_copy() {
     have_met
 }
 
+has_data_disk() { [ "$(disk_below /data)" = vdb ]; }
+
 finds_the_serial_number() {
     read_guide network-and-disks 'Add a data disk' || return
     node_yaml_of 1 >"$run/former" || return
@@ -72,7 +74,8 @@ finds_the_serial_number() {
     { cat "$run/former" && yaml_of '/data:'; } | will_save 1 || return
     has "$(edits 1)" 'these units restart: data-disks' 'stored, and applied' || return
     take 'df -h' || return
-    awaits_by_ssh 1 /dev/vdb "$typed" || return
+    within "$generous" slowly has_data_disk || because "/data is not on the disk: $(inside df -h)" || return
+    has "$(output_of 1 "$typed" </dev/null)" /dev/dm-1 || return
     within "$generous" inside node-agent status --check
 }
 
