@@ -294,7 +294,7 @@ many_volumes() {
     [ -z "${RELEASES:-}" ] || restorer=$RELEASES/0.4.1/node-agent
     computer new || return
     replace_node || return
-    "$restorer" --root "$root" restore n1 </dev/null || return
+    "$restorer" --root "$root" restore n1 --yes </dev/null || return
     "$restorer" --root "$root" init || return
     "$restorer" --root "$root" backup scheduled || return
     [ "$(cat "$storage"/pvc-*/file | xargs)" = 'first first first first first first first second' ]
