@@ -177,7 +177,7 @@ starts_afresh() {
     resets --rejoin || return
     command=$(grep -o 'node-agent remove [0-9A-Za-z]\+' <<<"$said") || because "it names no command: $said" || return
     awaits_by_ssh 2 pc1 'node-agent status' || return
-    output_of 1 "$command" </dev/null || return
+    output_of 1 "$command --yes" </dev/null || return
     have_met
 }
 
@@ -192,7 +192,7 @@ is_alone() { [ "$(inside node-agent nodes --json | jq '.nodes | length')" = 1 ];
 leaves_the_cluster() {
     read_guide reset 'Take a machine out of its cluster' || return
     take 'remove NAME' || return
-    has "$(output_of 1 "${typed/NAME/node2}" </dev/null)" 'node2 is removed' || return
+    has "$(output_of 1 "${typed/NAME/node2} --yes" </dev/null)" 'node2 is removed' || return
     within "$generous" is_alone || because "$(inside node-agent nodes)" || return
 
     # The login within `resets` shows that the SSH keys stay.
