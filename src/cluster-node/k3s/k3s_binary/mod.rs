@@ -453,12 +453,14 @@ impl Host<'_> {
 
 /// Restarts k3s unless the owner has stopped it. A reload starts the units that were skipped for lack of the program.
 fn restart() -> base::Result<()> {
-    let restarted = match supervisor::state("k3s") {
-        Some(ActiveState::Failed) => supervisor::restart("k3s"),
-        Some(ActiveState::Inactive) => return supervisor::reload_table().context("the unit table cannot be reloaded"),
-        _ => supervisor::try_restart("k3s"),
-    };
-    restarted.map_err(base::Error::new)
+    let reload = || supervisor::reload_table().context("the unit table cannot be reloaded");
+    match supervisor::state("k3s") {
+        Some(ActiveState::Failed) => supervisor::restart("k3s").map_err(base::Error::new),
+        Some(ActiveState::Inactive) => reload(),
+        Some(_) => supervisor::try_restart("k3s").map_err(base::Error::new),
+        // A query waits less long for a busy PID 1 than a request does. So k3s may be running, or skipped.
+        None => supervisor::try_restart("k3s").map_err(base::Error::new).and_then(|()| reload()),
+    }
 }
 
 fn unreadable(cause: &str) -> base::Error {
