@@ -78,33 +78,38 @@ pub fn run(paths: &Paths, options: &[&str]) -> Result<(), Failure> {
 fn prepare(paths: &Paths, mode: Mode, force: bool) -> base::Result<Prepared> {
     let locks = (lock(paths, "install.lock", "an install")?, lock(paths, "esp.lock", "an upgrade")?);
     if !force {
-        let needed = |cause| format!("{cause}; to wipe it even if Kubernetes is lost, add --force");
-        k3s::removal::check_wipe(paths, mode == Mode::Rejoin).map_err(needed)?;
-        require_no_last_copy(paths)?;
+        require_no_need(paths, mode)?;
     }
     Ok(Prepared { node_yaml: next_node_yaml(paths, &disks(paths)?, mode)?, _locks: locks })
 }
 
-/// Fails if this machine holds the copy of a node that is not up.
-fn require_no_last_copy(paths: &Paths) -> base::Result<()> {
+/// Fails if others need this machine. `--force` overrides all causes, so the error names each.
+fn require_no_need(paths: &Paths, mode: Mode) -> base::Result<()> {
+    let mut causes = Vec::from_iter(last_copies(paths).iter().map(|name| {
+        format!(
+            "it holds the last copy of {name}; start {name}, or move that data by 'node-agent remove {name} --move-to \
+             NODE'; to lose it, add --force"
+        )
+    }));
+    if let Err(cause) = k3s::removal::check_wipe(paths, mode == Mode::Rejoin) {
+        causes.push(format!("{cause}; to wipe it even if Kubernetes is lost, add --force"));
+    }
+    if causes.is_empty() { Ok(()) } else { Err(causes.join("; also, ").into()) }
+}
+
+/// The names of the nodes that are not up, and whose copy this machine holds.
+fn last_copies(paths: &Paths) -> Vec<String> {
     let report = Document::read(paths).ok().flatten();
     // The others no longer answer a machine that was removed, and `remove` has asked about its copies.
     if report.as_ref().is_some_and(|report| report.expelled_by.is_some()) {
-        return Ok(());
+        return Vec::new();
     }
 
     let peers = report.map(|report| report.peers).unwrap_or_default();
     let is_living = |id: &NodeId| {
         peers.iter().any(|peer| peer.node_id.as_deref() == Some(id.as_str()) && peer.status == Status::Alive.word())
     };
-    match copies::last_copies(paths, is_living).first() {
-        Some(name) => base::bail!(
-            "it holds the last copy of {0}; start {0}, or move that data by 'node-agent remove {0} --move-to NODE'; to \
-             lose it, add --force",
-            printable(name)
-        ),
-        None => Ok(()),
-    }
+    copies::last_copies(paths, is_living).iter().map(|name| printable(name)).collect()
 }
 
 /// The machine's disks, if the next boot is sure to find and to understand the marker that orders the reset.
@@ -162,6 +167,9 @@ fn consequences(paths: &Paths, mode: Mode) -> String {
     let device = |path: &Path| path.metadata().ok().map(|metadata| metadata.dev());
     for volume in files::entries(LOCAL_PATH_DIRECTORY).filter(|it| device(&it.path()) == device(Path::new("/var"))) {
         text += &format!("This local volume is lost: {}\n", printable(&volume.file_name().to_string_lossy()));
+    }
+    for name in last_copies(paths) {
+        text += &format!("The last copy of the data of {name} is lost.\n");
     }
 
     if k3s::removal::has_only_etcd(paths) {
