@@ -63,7 +63,9 @@ jobs:
       # Above 85 %, a full disk is a finding.
       - run: sudo rm -rf /usr/local/lib/android /usr/share/dotnet
       - run: sudo sysctl fs.inotify.max_user_instances=1024
-      - run: sudo NEED=all LAB_BIN="$PWD/target/x86_64-unknown-linux-gnu/release" tests/kubernetes/real.sh stable
+      - uses: mamba-org/setup-micromamba@v3
+        with: { init-shell: none }
+      - run: sudo env PATH="$PATH" NEED=all LAB_BIN="$PWD/target/x86_64-unknown-linux-gnu/release" tests/kubernetes/real.sh stable
       - uses: actions/upload-artifact@v7
         if: failure()
         with: { name: k3s-support, path: target/test-logs/real-k3s }
