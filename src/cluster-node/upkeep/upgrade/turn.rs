@@ -129,6 +129,12 @@ pub(crate) struct Troubles {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 struct SpareWait(#[serde(with = "base::time::seconds")] UnixTime, #[serde(with = "base::time::seconds")] Duration);
 
+impl SpareWait {
+    fn is_over(self) -> bool {
+        self.1 >= Duration::from_secs(SPARE_SERVER_TIMEOUT_DAYS * 86_400)
+    }
+}
+
 impl<'a> Survey<'a> {
     /// The members that have answered.
     pub(crate) fn reports(self) -> impl Iterator<Item = (&'a String, &'a Report)> {
@@ -238,6 +244,17 @@ fn runs_unproven(report: &Report, release: &Release) -> bool {
 /// The remedy for a machine that a release has broken.
 pub(crate) fn way_out(node: &str) -> String {
     format!("type 'node-agent rollback' on {node}, or if it is gone for good: node-agent remove {node}")
+}
+
+/// Why the `server` waits, with the command that ends its wait.
+fn no_spare_for(server: &str, survey: Survey<'_>) -> String {
+    let down = survey.members.iter().filter(|(_, state)| state.is_down_server()).map(|(name, _)| name);
+    let without: String = survey.away().chain(down).map(|name| format!(" --without {name}")).collect();
+    format!(
+        "Kubernetes cannot spare this server; have three healthy servers, or else it is upgraded after \
+         {SPARE_SERVER_TIMEOUT_DAYS} days or by '{}{without}', which stops the API for some minutes",
+        install_only(server)
+    )
 }
 
 /// Why a member keeps the others from rebooting.
@@ -367,13 +384,7 @@ impl Troubles {
                 "Kubernetes is down there, so it cannot test the release; start or remove the missing members"
                     .to_owned()
             } else if may_stop_etcd && !self.advance_spare_wait(now) {
-                let down = survey.members.iter().filter(|(_, state)| state.is_down_server()).map(|(name, _)| name);
-                let without: String = survey.away().chain(down).map(|name| format!(" --without {name}")).collect();
-                format!(
-                    "Kubernetes cannot spare this server; have three healthy servers, or else it is upgraded after \
-                     {SPARE_SERVER_TIMEOUT_DAYS} days or by '{}{without}', which stops the API for some minutes",
-                    install_only(&target.name)
-                )
+                no_spare_for(&target.name, survey)
             } else {
                 let was_healthy = report.problem.is_none();
                 let excused = self.since.keys().cloned().collect();
@@ -410,12 +421,31 @@ impl Troubles {
         self.no_spare.is_some()
     }
 
+    /// What still blocks `release` after the owner has upgraded one server that had no spare. `has_window` says whether
+    /// a machine upgrades by itself.
+    pub fn remaining_wait(
+        &self,
+        survey: Survey<'_>,
+        release: &Release,
+        has_window: impl Fn(&str) -> bool,
+    ) -> Option<String> {
+        let is_waiting = self.no_spare.is_some_and(|wait| !wait.is_over());
+        let has_begun = survey.reports().any(|(_, report)| report.is_server && has(report, release));
+        if !is_waiting || !has_begun {
+            return None;
+        }
+
+        let (name, _) = survey
+            .lacking(release)
+            .find(|(name, report)| report.is_server && !self.can_spare(survey, report) && has_window(name))?;
+        Some(format!("{name}: {}", no_spare_for(name, survey)))
+    }
+
     /// Begins or continues the wait for a spare server, and returns whether it is over.
     fn advance_spare_wait(&mut self, now: UnixTime) -> bool {
         let SpareWait(last, waited) = self.no_spare.unwrap_or(SpareWait(now, Duration::ZERO));
         let waited = waited.saturating_add(now.since(last).min(MAX_SPARE_SERVER_STEP));
-        self.no_spare = Some(SpareWait(now, waited));
-        waited >= Duration::from_secs(SPARE_SERVER_TIMEOUT_DAYS * 86_400)
+        self.no_spare.insert(SpareWait(now, waited)).is_over()
     }
 
     /// Whether Kubernetes keeps working while this server reboots, if it works now.

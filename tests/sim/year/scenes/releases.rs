@@ -405,6 +405,24 @@ fn two_servers_that_cannot_count_etcd_are_left_out() {
 }
 
 #[test]
+fn the_advised_commands_upgrade_both_of_two_servers_before_the_next_window() {
+    let mut world = World::settled(Calendar::weekly(0, (3, 2)));
+    world.suffer(Incident::Release(Quality::Good));
+    world.pass(7 * DAY);
+    assert_eq!(world.versions(), [0, 0, 1]);
+
+    for _ in 0..2 {
+        let mut lacking = (0..2).filter(|at| world.versions()[*at] == 0);
+        let command = lacking.find_map(|at| world.advised_command(at)).expect("an alert with a command");
+        world.type_command(&command);
+        // The alert stays open, and its daily reminder has the next command.
+        world.pass(DAY + HOUR);
+    }
+    assert_eq!(world.versions(), [1; 3]);
+    assert_eq!(world.notices(&Kind::Upgrade), ["blocked", "done"]);
+}
+
+#[test]
 fn a_failed_trial_boot_waits_for_a_missing_server_but_not_for_ever() {
     for returns in [true, false] {
         let mut world = cluster((3, 3));

@@ -178,6 +178,10 @@ fn overdue(Attempt { node, version, .. }: &Attempt) -> String {
     format!("{node} has not come back healthy from its upgrade to {version}; {}", way_out(node))
 }
 
+fn blockage(release: &Release, cause: &str) -> String {
+    format!("the upgrade to {} is blocked: {cause}", release.name())
+}
+
 impl Scheduler {
     /// What is due at the time `now`.
     pub fn step(&self, now: UnixTime, settings: &Settings, ledger: &Ledger) -> Step {
@@ -455,6 +459,9 @@ impl Scheduler {
 
         let Some(release) = release else {
             self.troubles.observe(now.unix, survey);
+            if open.is_none() && self.blocked.is_none() {
+                self.blocked = self.remaining_wait(now.unix, settings, survey, ledger);
+            }
             self.troubles.end_window();
             self.window_end = now.unix;
             self.is_idle = true;
@@ -482,7 +489,7 @@ impl Scheduler {
                 None
             }
             Choice::Blocked(cause) => {
-                self.blocked = Some(format!("the upgrade to {} is blocked: {cause}", release.name()));
+                self.blocked = Some(blockage(&release, &cause));
                 self.is_idle = true;
                 None
             }
@@ -506,6 +513,19 @@ impl Scheduler {
                 Some(Turn::new(attempt.clone(), target, release.files, excused, survey))
             }
         }
+    }
+
+    /// The blockage that follows the turn of one server. It is reported at once, as the next window may be a week away.
+    fn remaining_wait(
+        &self,
+        now: UnixTime,
+        settings: &Settings,
+        survey: Survey<'_>,
+        ledger: &Ledger,
+    ) -> Option<String> {
+        let release = self.release(ledger)?;
+        let has_window = |name: &str| self.fleet.window_of(name, settings.window.as_ref(), now).is_some();
+        Some(blockage(release, &self.troubles.remaining_wait(survey, release, has_window)?))
     }
 
     /// Requests that the channel is read again before a turn. After a refused file this waits for the usual poll, since
