@@ -33,7 +33,8 @@ impl Housekeeping<'_> {
         let checked_part = state.part_to_check(clock::unix_time());
         if let Some(part) = checked_part {
             drop(self.lock.step("checking the repository".to_owned(), 0));
-            state.end_check(clock::unix_time(), self.restic.check(part).map_err(base::Error::from));
+            let result = self.restic.beside_copies(|| self.restic.check(part));
+            state.end_check(clock::unix_time(), result.map_err(base::Error::from));
         }
 
         // The proof precedes the correction of tags, which changes the ids.
@@ -87,7 +88,7 @@ impl Housekeeping<'_> {
 
     fn prune(&self, state: &mut State) {
         drop(self.lock.step("pruning the repository".to_owned(), 0));
-        match self.restic.prune(self.is_full) {
+        match self.restic.beside_copies(|| self.restic.prune(self.is_full)) {
             Ok(()) => {
                 // The prune of a full repository repacks nothing, so it leaves garbage behind.
                 state.has_garbage = self.is_full;

@@ -1,16 +1,18 @@
-//! The lock that keeps backups and restores apart, and the progress that its holder publishes.
+//! The locks that keep backups, copies and restores apart, and the progress that their holder publishes.
 
 use std::fs::{self, File};
 use std::io::{self, IsTerminal};
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use log::info;
 
 use base::logging::reason;
 use node::files::{self, Location};
 use node::state::backup::{PROGRESS, Progress, lock_path};
+use node::state::copies::sources_lock_path;
 use node::{Paths, lock, supervisor};
 use render::size;
 
@@ -20,19 +22,39 @@ const SHOWN_INTERVAL: Duration = Duration::from_secs(10);
 /// The lock of this node's backups.
 pub(crate) struct Lock {
     paths: Paths,
-    file: File,
+    /// Held by a backup or a restore from its start to its end; `None` for a copy or a move, which publish no progress.
+    run: Option<File>,
+    /// Guards the staging directories, the copies aside and the disk snapshots. It is always taken second. Its
+    /// modification time is when it was taken.
+    sources: File,
+    is_lent: AtomicBool,
 }
 
 impl Lock {
     /// Waits for the lock.
     pub(crate) fn take(paths: &Paths) -> base::Result<Lock> {
-        let path = lock_path(paths);
-        let file =
-            open_and_lock(&path).map_err(|error| format!("{}: {}; run as root", path.display(), reason(&error)))?;
+        let run = open_and_lock(&lock_path(paths))?;
 
         // The progress is only displayed, and the first step overwrites a stale file.
         drop(fs::remove_file(PROGRESS.path(paths)));
-        Ok(Lock { paths: paths.clone(), file })
+        Ok(Lock { run: Some(run), ..Lock::for_copies(paths)? })
+    }
+
+    /// Waits for the part of the lock that a backup [lends](Lock::lend).
+    pub(crate) fn for_copies(paths: &Paths) -> base::Result<Lock> {
+        let sources = open_and_lock(&sources_lock_path(paths))?;
+        Ok(Lock { paths: paths.clone(), run: None, sources, is_lent: AtomicBool::new(false) })
+    }
+
+    /// Lets copies and moves run during `work`, which may take days, and waits for the end of one that has begun.
+    pub(super) fn lend<T>(&self, work: impl FnOnce() -> T) -> T {
+        // On an open file, flock(2) fails only for a signal handler, and this program has none.
+        drop(self.sources.unlock());
+        self.is_lent.store(true, Ordering::Relaxed);
+        let result = work();
+        self.is_lent.store(false, Ordering::Relaxed);
+        drop(lock::wait_for(&self.sources).and_then(|()| self.sources.set_modified(SystemTime::now())));
+        result
     }
 
     /// Takes the lock from a running restore of this node, whose download may take days. The restore is a child of the
@@ -49,34 +71,45 @@ impl Lock {
     /// A duplicate of the lock's file descriptor, which becomes restic's stdin. If this process is killed, the lock is
     /// then held until restic has ended too.
     pub(super) fn shared(&self) -> io::Result<File> {
-        self.file.try_clone()
+        match &self.run {
+            Some(run) if self.is_lent.load(Ordering::Relaxed) => run.try_clone(),
+            _ => self.sources.try_clone(),
+        }
     }
 
     /// Publishes the start of a step, and returns the function that publishes how many bytes it has done.
     pub(super) fn step(&self, step: String, total_bytes: u64) -> impl FnMut(u64) + '_ {
         let mut progress = Progress { step, done_bytes: 0, total_bytes };
         let mut last_shown = Instant::now();
-        // The progress is only displayed, so a failed write must not stop the work.
-        drop(PROGRESS.write(&self.paths, &progress));
+        self.publish(&progress);
 
         move |done_bytes| {
             progress.done_bytes = done_bytes;
-            drop(PROGRESS.write(&self.paths, &progress));
+            self.publish(&progress);
             if last_shown.elapsed() >= SHOWN_INTERVAL && io::stderr().is_terminal() {
                 info!("{}", described(&progress));
                 last_shown = Instant::now();
             }
         }
     }
+
+    /// The progress is only displayed, so a failed write must not stop the work.
+    fn publish(&self, progress: &Progress) {
+        if self.run.is_some() {
+            drop(PROGRESS.write(&self.paths, progress));
+        }
+    }
 }
 
-fn open_and_lock(path: &Path) -> io::Result<File> {
-    files::create_parent(path, Location::Run)?;
-    let file = lock::open_private(path)?;
+fn open_and_lock(path: &Path) -> base::Result<File> {
+    let failed = |error| format!("{}: {}; run as root", path.display(), reason(&error));
+    files::create_parent(path, Location::Run).map_err(failed)?;
+    let file = lock::open_private(path).map_err(failed)?;
     if !lock::take_now(&file) {
-        info!("waiting for the backup or restore that is under way; 'node-agent backup status' shows it");
-        lock::wait_for(&file)?;
+        info!("waiting for the backup or restore that is under way, or for a copy; see 'node-agent backup status'");
+        lock::wait_for(&file).map_err(failed)?;
     }
+    file.set_modified(SystemTime::now()).map_err(failed)?;
     Ok(file)
 }
 

@@ -155,7 +155,10 @@ impl<'a> Saver<'a> {
             return round;
         }
 
-        let direct = self.read_directly(is_busy);
+        let direct = match self.members.iter().any(|member| member.source.is_staged()) {
+            true => self.read_directly(is_busy),
+            false => self.restic.beside_copies(|| self.read_directly(is_busy)),
+        };
         if direct.iter().flatten().any(|copy| copy.kind == Kind::Live) {
             let mut better = disks.as_ref().and_then(|disks| self.read_frozen(disks));
             if better.is_none() && !begins_aside {

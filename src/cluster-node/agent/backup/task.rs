@@ -13,7 +13,7 @@ use base::{Time, UnixTime};
 use node::files::watch::FileWatch;
 use node::machine::appliance_status;
 use node::state::backup::{self, Settings};
-use node::state::node_restore;
+use node::state::{copies, node_restore};
 use node::{Host, Paths, clock, supervisor};
 
 /// The job of a machine.
@@ -92,7 +92,7 @@ fn should_begin(host: &Host) -> bool {
 fn start_if_due(host: &Host) -> Option<Child> {
     let paths = &host.paths;
     let is_restoring = node_restore::unfinished(paths).is_some();
-    if backup::is_running(paths) {
+    if backup::is_running(paths) || copies::are_sources_locked(paths) {
         return None;
     }
     if !is_restoring && !should_begin(host) {

@@ -68,14 +68,14 @@ pub(super) fn command(host: &Host, args: &BackupArgs) -> Result<(), Failure> {
         Action::Now => now(paths, config).map_err(failed),
         Action::Scheduled => {
             let settings = required(Settings::for_writing(paths, config)).map_err(failed)?;
-            let lock = lock_for_run(paths).map_err(failed)?;
+            let lock = lock_for_run(paths, Lock::take).map_err(failed)?;
             if !task::is_due(paths, &settings) {
                 return Ok(());
             }
             run::run(paths, config, &settings, &lock).map_err(failed)
         }
         Action::Copy => {
-            let lock = lock_for_run(paths).map_err(failed)?;
+            let lock = lock_for_run(paths, Lock::for_copies).map_err(failed)?;
             if let Some(before) = copies::own(paths, config).filter(|state| copy_run::is_due(paths, state)) {
                 let cause = copy_run::run(paths, config, &lock, Urgency::Scheduled).trouble.map(|it| it.cause);
                 if let Some(cause) = cause.filter(|cause| before.trouble.is_none_or(|it| it.cause != *cause)) {
@@ -90,8 +90,8 @@ pub(super) fn command(host: &Host, args: &BackupArgs) -> Result<(), Failure> {
     }
 }
 
-fn lock_for_run(paths: &Paths) -> base::Result<Lock> {
-    let lock = Lock::take(paths)?;
+fn lock_for_run(paths: &Paths, take: fn(&Paths) -> base::Result<Lock>) -> base::Result<Lock> {
+    let lock = take(paths)?;
     frozen::release(&lock);
     if unfinished(paths).is_some() {
         return Err("this node is being restored; see 'node-agent backup status'".into());
@@ -103,11 +103,10 @@ fn lock_for_run(paths: &Paths) -> base::Result<Lock> {
 fn now(paths: &Paths, config: &Config) -> base::Result<()> {
     let settings = Settings::for_writing(paths, config).transpose();
     if copies::own(paths, config).is_none() {
-        return run::run(paths, config, &required(settings.transpose())?, &lock_for_run(paths)?);
+        return run::run(paths, config, &required(settings.transpose())?, &lock_for_run(paths, Lock::take)?);
     }
 
-    let lock = lock_for_run(paths)?;
-    let state = copy_run::run(paths, config, &lock, Urgency::Now);
+    let state = copy_run::run(paths, config, &lock_for_run(paths, Lock::for_copies)?, Urgency::Now);
     let problem = state.problem();
     if let (None, Some(holder)) = (&problem, &state.holder) {
         info!("copied this node's data to {}", printable(&holder.name));
@@ -118,7 +117,7 @@ fn now(paths: &Paths, config: &Config) -> base::Result<()> {
             if let Some(cause) = problem.filter(|_| state.holder.is_some()) {
                 warn!("unable to copy this node's data: {cause}; making the backup");
             }
-            run::run(paths, config, &settings?, &lock)
+            run::run(paths, config, &settings?, &lock_for_run(paths, Lock::take)?)
         }
         (None, Some(cause)) if state.holder.is_none() => Err(format!("{cause}, and {}", repository::NONE).into()),
         (None, Some(cause)) => Err(cause.into()),

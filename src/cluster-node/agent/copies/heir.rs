@@ -22,7 +22,7 @@ use k3s_policy::removal::messages::{Answer, Request};
 use k3s_policy::removal::rebinding::StrandedVolume;
 use k3s_policy::removal::record::Stage;
 use node::state::copies::{self, ADOPTIONS};
-use node::state::{backup, expelled};
+use node::state::expelled;
 use node::{Paths, clock};
 use upkeep::backup::volume;
 use upkeep::copies::adoption::{self, Adoption};
@@ -171,10 +171,10 @@ impl Heir<'_> {
 
             let name = volume::name(&volume.path);
             let (holder, held) = &found[index];
-            if backup::is_running(self.paths) {
+            if copies::are_sources_locked(self.paths) {
                 self.publish("waiting for its own backup")?;
             }
-            let lock = Lock::take(self.paths)?;
+            let lock = Lock::for_copies(self.paths)?;
             self.publish(&format!("fetching {name}"))?;
             let arrival = peers.reading(self.config, holder, held).and_then(|settings| {
                 let wanted = inheritance::Wanted { adoption: &self.adoption, path: &volume.path, is_stranded };

@@ -22,7 +22,7 @@ use network::report::Document;
 use node::files::watch::FileWatch;
 use node::machine::appliance_status;
 use node::state::copies::{self, ADOPTIONS, LAST_COPY, STORE};
-use node::state::{backup, node_restore};
+use node::state::node_restore;
 use node::task::{self, Task};
 use node::{Host, Node, Paths, clock};
 use upkeep::copies::held::{self, Fate, Held, Part};
@@ -187,7 +187,7 @@ impl Task for Runner {
 
         let Some(state) = copies::own(paths, config) else { return };
         let is_on_trial = appliance_status::read(paths).is_some_and(|status| status.may_roll_back());
-        let is_free = Instant::now() >= self.not_before && !is_on_trial && !backup::is_running(paths);
+        let is_free = Instant::now() >= self.not_before && !is_on_trial && !copies::are_sources_locked(paths);
         // The child also releases the disk snapshot that a killed run has left.
         if run::is_last_copy_wanted(paths) || (is_free && (run::is_due(paths, &state) || frozen::exists())) {
             run_child(paths, "copy");

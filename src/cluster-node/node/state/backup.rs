@@ -149,8 +149,8 @@ pub fn directory(paths: &Paths) -> PathBuf {
 
 /// Where restic's packs wait for their upload. It is in memory, since writes to the disk would fill the copy-on-write
 /// store of the disk's snapshot.
-pub fn temporary_directory(paths: &Paths) -> PathBuf {
-    paths.runtime("backup-tmp")
+pub fn temporary_directory(paths: &Paths, settings: &Settings) -> PathBuf {
+    paths.runtime(if settings.is_copy() { "copy-tmp" } else { "backup-tmp" })
 }
 
 /// What `--root` puts before each path.

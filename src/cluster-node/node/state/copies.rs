@@ -2,6 +2,7 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -41,6 +42,25 @@ pub const SERVED: JsonFile<(u64, Option<String>)> = JsonFile::volatile(|paths| p
 pub fn change_adoptions(paths: &Paths, change: impl FnOnce(&mut Vec<Adoption>)) -> io::Result<()> {
     let _lock = lock::take(&paths.runtime("adoptions.lock"))?;
     ADOPTIONS.update(paths, change).map(drop)
+}
+
+/// The file that a copy or a move locks. A backup or a restore locks it too, except during a long upload.
+pub fn sources_lock_path(paths: &Paths) -> PathBuf {
+    paths.runtime("backup-sources.lock")
+}
+
+/// Whether a copy would have to wait.
+pub fn are_sources_locked(paths: &Paths) -> bool {
+    lock::is_held(&sources_lock_path(paths))
+}
+
+/// For how long the present holder has had the lock of the sources.
+fn sources_locked_for(paths: &Paths) -> Option<Duration> {
+    if !are_sources_locked(paths) {
+        return None;
+    }
+    let taken = sources_lock_path(paths).metadata().and_then(|found| found.modified()).ok()?;
+    taken.elapsed().ok()
 }
 
 /// Why this node makes and takes no copies; `None` if it does.
@@ -125,7 +145,7 @@ pub fn findings(paths: &Paths, config: Option<&Config>) -> Vec<Finding> {
     let mut all = Vec::from_iter(ADOPTIONS.intact(paths).iter().flatten().map(Adoption::finding));
 
     if let Some(own) = config.and_then(|config| own(paths, config)) {
-        all.extend(own.findings(now));
+        all.extend(own.findings(now, sources_locked_for(paths).unwrap_or_default()));
         all.extend(RUNS.intact(paths).iter().flat_map(state::State::findings_of_copy));
     }
 

@@ -183,8 +183,20 @@ impl State {
         }
     }
 
-    pub fn findings(&self, now: UnixTime) -> Vec<Finding> {
+    /// `locked`: for how long a backup, a restore, a move or a copy has had the sources.
+    pub fn findings(&self, now: UnixTime, locked: Duration) -> Vec<Finding> {
         let mut all = Vec::new();
+
+        // A copy that has begun counts as an attempt.
+        let is_waiting = self.holder.is_some() && self.attempts == 0;
+        if is_waiting && locked.min(now.since(self.due(now))) > LASTING_FAILURE {
+            let text = format!(
+                "the copy of this node's data waits for a backup, a restore or a move ({})",
+                self.described(now)
+            );
+            let remedy = "it follows by itself";
+            all.push(Finding::warning(Kind::Backup, "copy-late", text, remedy));
+        }
 
         if self.trouble.as_ref().is_some_and(|it| !it.is_alone && now.since(it.since) > LASTING_FAILURE) {
             let text = format!("the copy of this node's data fails ({})", self.described(now));
@@ -238,8 +250,19 @@ mod tests {
         state.fail(NOW, "pc3 does not answer".to_owned());
         assert!(state.waits_for_holder(NOW + 5 * MINUTE));
         assert!(!state.waits_for_holder(NOW + 11 * MINUTE));
-        assert_eq!(state.findings(NOW + 25 * MINUTE), []);
-        assert_eq!(state.findings(NOW + 31 * MINUTE).len(), 1);
+        assert_eq!(state.findings(NOW + 25 * MINUTE, MINUTE), []);
+        assert_eq!(state.findings(NOW + 31 * MINUTE, MINUTE).len(), 1);
+    }
+
+    #[test]
+    fn an_overdue_copy_is_a_finding_only_while_it_is_held_up() {
+        let mut state = with_holder();
+        state.end(NOW, Duration::ZERO, None);
+        assert_eq!(state.findings(NOW + 40 * MINUTE, 40 * MINUTE), []);
+        assert_eq!(state.findings(NOW + 45 * MINUTE, 40 * MINUTE).len(), 1);
+        assert_eq!(state.findings(NOW + 45 * MINUTE, MINUTE), [], "the node was off");
+        state.begin(NOW + 12 * MINUTE);
+        assert_eq!(state.findings(NOW + 60 * MINUTE, 48 * MINUTE), [], "the copy itself is slow");
     }
 
     #[test]
@@ -247,7 +270,7 @@ mod tests {
         let mut state = State::default();
         state.begin(NOW);
         state.find_nobody(NOW);
-        assert_eq!(state.findings(NOW + 600 * MINUTE), []);
+        assert_eq!(state.findings(NOW + 600 * MINUTE, MINUTE), []);
         assert_eq!(state.shortcoming(), None);
     }
 }

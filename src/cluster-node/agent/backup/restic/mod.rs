@@ -112,7 +112,7 @@ impl<'a> Restic<'a> {
     pub(crate) fn new(paths: &'a Paths, settings: &'a Settings, lock: Option<&'a Lock>) -> base::Result<Restic<'a>> {
         let restic =
             Restic { paths, settings, password: &settings.backup.password, lock, has_cache_failed: Arc::default() };
-        let temporary = backup::temporary_directory(paths);
+        let temporary = backup::temporary_directory(paths, settings);
         if lock.is_some() {
             // These are restic's leftovers. The next holder of the lock tries again.
             drop(fs::remove_dir_all(&temporary));
@@ -133,6 +133,14 @@ impl<'a> Restic<'a> {
     /// The longest pause of an app for this destination.
     pub(super) fn max_pause(&self) -> Duration {
         if self.settings.is_copy() { MAX_APP_PAUSE } else { MAX_PAUSE }
+    }
+
+    /// Runs commands that may take days at `backup.to`, and that use no staging directory, copy aside or disk snapshot.
+    pub(super) fn beside_copies<T>(&self, work: impl FnOnce() -> T) -> T {
+        match self.lock {
+            Some(lock) if !self.settings.is_copy() => lock.lend(work),
+            _ => work(),
+        }
     }
 
     /// The public key with which this node logs in to a server of SFTP.

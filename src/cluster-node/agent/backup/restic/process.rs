@@ -88,7 +88,7 @@ impl Restic<'_> {
         command.env_clear().envs([("GOMAXPROCS", "2"), ("GOGC", "50"), ("RESTIC_PACK_SIZE", "4")]);
         command.envs([("RESTIC_PROGRESS_FPS", "1"), ("TZ", "UTC")]);
         command.env("PATH", std::env::var_os("PATH").unwrap_or_else(|| "/usr/local/bin:/usr/bin:/bin".into()));
-        command.env("TMPDIR", backup::temporary_directory(self.paths)).current_dir(self.home());
+        command.env("TMPDIR", backup::temporary_directory(self.paths, self.settings)).current_dir(self.home());
 
         self.connect(&mut command);
         command
