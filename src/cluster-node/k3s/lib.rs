@@ -59,7 +59,7 @@ pub use start::election::Election;
 pub use stop::cleanup::{clear, down};
 pub use stop::killed_pods::killed_pod_findings;
 pub use stop::port_holders::{free_gossip_ports, free_port};
-pub use stop::running::grace_period_findings;
+pub use stop::running::{grace_period_findings, runs_pods};
 pub use token::{server_token, token};
 pub use transition::{has_joined, setup_findings};
 pub use trial_checks::RunChecks;

@@ -26,7 +26,7 @@ use k3s_policy::removal::census::Census;
 use k3s_policy::removal::messages::{Answer, Departure, LocalVolume, Request};
 use k3s_policy::removal::quorum::{EtcdMember, Need};
 use k3s_policy::removal::rebinding::{self, StrandedVolume};
-use k3s_policy::removal::record::Record;
+use k3s_policy::removal::record::{Record, Removal, Stage};
 use k3s_policy::removal::{Refusal, Step, View};
 use k3s_policy::role::Start;
 use mesh::NodeId;
@@ -222,14 +222,21 @@ impl<'a> Server<'a> {
         Ok(Answer::Accepted(Vec::new()))
     }
 
+    fn end_drain(&self, seen: &Observation, removal: &Removal, result: base::Result<String>) -> base::Result<()> {
+        let text = result.clone().unwrap_or_else(String::from);
+        self.store(seen.view.record.after_drain(removal, result.is_ok(), text))?;
+        info!("{}", result?);
+        Ok(())
+    }
+
     /// Performs a step that was decided on `seen`. A drain that has not succeeded is an error. It ends with `last_copy`,
-    /// because the node reaches no holder once it is expelled.
+    /// because the node reaches no holder once it is expelled. Its flag says whether the node was drained.
     pub fn perform(
         &self,
         seen: &Observation,
         step: Step,
         hand_over: impl FnOnce(&NodeId),
-        last_copy: impl FnOnce(&NodeId) -> base::Result<()>,
+        last_copy: impl FnOnce(&NodeId, bool) -> base::Result<()>,
         expel: impl FnOnce(&NodeId) -> base::Result<()>,
     ) -> base::Result<()> {
         let find_node = |name: &str| seen.nodes.iter().find(|node| node.name() == name);
@@ -243,21 +250,19 @@ impl<'a> Server<'a> {
 
                 // No pod may be left terminating: once the Node is deleted, a StatefulSet would replace such a pod
                 // while it still runs.
-                let mut has_succeeded = outcome.allows_reboot() && outcome.terminating.is_empty();
-                let mut text = outcome.text(&api.node);
-                if has_succeeded
-                    && removal.needs_last_copy
-                    && let Err(cause) = last_copy(&removal.id)
-                {
-                    has_succeeded = false;
-                    text = cause.to_string();
-                }
-                self.store(seen.view.record.after_drain(&removal, has_succeeded, text.clone()))?;
-                if !has_succeeded {
-                    return Err(text.into());
-                }
-                info!("{text}");
-                Ok(())
+                let text = outcome.text(&api.node);
+                let result = if !outcome.allows_reboot() || !outcome.terminating.is_empty() {
+                    Err(text.into())
+                } else if removal.needs_last_copy {
+                    last_copy(&removal.id, true).map(|()| text)
+                } else {
+                    Ok(text)
+                };
+                self.end_drain(seen, &Removal { stage: Stage::Draining, ..removal }, result)
+            }
+            Step::LastCopy(removal) => {
+                let text = format!("{} is not Ready and runs no pod; it has made a last copy", removal.name);
+                self.end_drain(seen, &removal, last_copy(&removal.id, false).map(|()| text))
             }
             Step::Release(names, record) => {
                 let cordoned =

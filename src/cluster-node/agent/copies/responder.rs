@@ -47,6 +47,8 @@ fn answer(host: &Host, peers: &Peers, client: &Peer, request: Request) -> base::
             return Ok(Answer::Access(Access { password: record.password, unrecorded_bytes: 0 }));
         }
         Request::LastCopy(number) => return last_copy(paths, config, number),
+        Request::NoPods if k3s::runs_pods(paths) => bail!("they still run"),
+        Request::NoPods => {}
         Request::Report(contents) => own_copy.update(|held| held.contents = Some(contents)).map_err(unwritable)?,
         Request::Release(source) => release(paths, peers, client, &source)?,
         Request::Adopt(adoption) => {

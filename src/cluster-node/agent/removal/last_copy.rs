@@ -27,3 +27,15 @@ pub(crate) fn is_made(peers: &Peers, id: &NodeId, number: u64) -> base::Result<b
     }
     Ok(false)
 }
+
+/// Fails if the node runs pods. Without a drain they would go on writing after the last copy.
+pub(crate) fn require_no_pods(peers: &Peers, id: &NodeId) -> base::Result<()> {
+    let source = peers.living(id).ok_or("it is not up")?;
+    match peers.ask(source, &Request::NoPods) {
+        Ok(_) => Ok(()),
+        Err(cause) => {
+            let remedy = "type there: initctl stop k3s-pods";
+            Err(format!("it is not Ready, so nothing stops its pods ({cause}); {remedy}").into())
+        }
+    }
+}

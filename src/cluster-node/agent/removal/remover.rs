@@ -129,17 +129,23 @@ impl Remover {
         let Some(step) = seen.view.next(is_stalled) else {
             return Ok(if has_work { Pace::Waiting } else { Pace::Idle });
         };
-        let last_copy = |id: &NodeId| self.await_last_copy(paths, id, awaited);
+        let last_copy = |id: &NodeId, is_drained: bool| {
+            let peers = Peers::read(paths)?;
+            if !is_drained {
+                last_copy::require_no_pods(&peers, id)?;
+            }
+            self.await_last_copy(&peers, id, awaited)
+        };
         server.perform(&seen, step, |id| hand_over(paths, id), last_copy, |id| expel(paths, id))?;
         Ok(Pace::Working)
     }
 
-    fn await_last_copy(&mut self, paths: &Paths, id: &NodeId, awaited: Option<(NodeId, u64)>) -> base::Result<()> {
+    fn await_last_copy(&mut self, peers: &Peers, id: &NodeId, awaited: Option<(NodeId, u64)>) -> base::Result<()> {
         let number = match awaited {
             Some((node, number)) if node == *id => number,
             _ => last_copy::number()?,
         };
-        match last_copy::is_made(&Peers::read(paths)?, id, number) {
+        match last_copy::is_made(peers, id, number) {
             Ok(true) => Ok(()),
             Ok(false) => {
                 self.last_copy = Some((id.clone(), number));

@@ -45,8 +45,9 @@ pub struct View {
 #[derive(Debug, PartialEq, Eq)]
 pub enum Activity {
     /// The performer (the server that does the work) watches only the stages. It writes the record after each drain,
-    /// and repeated drains of one node must not prolong the wait for another, silent node.
-    Stages(BTreeMap<NodeId, Stage>),
+    /// and repeated drains of one node must not prolong the wait for another, silent node. It also watches who owes a
+    /// last copy, so that such a node has the whole wait for a reboot.
+    Stages(BTreeMap<NodeId, (Stage, bool)>),
     /// Any other server watches the version, because each write shows that the performer works.
     Version(Option<String>),
 }
@@ -57,6 +58,8 @@ pub enum Step {
     Store(Record),
     /// It drains the Node with this name, and stores [`Record::after_drain`].
     Drain(Removal, String),
+    /// It has a node that runs without a kubelet make its last copy, and stores [`Record::after_drain`].
+    LastCopy(Removal),
     /// It uncordons the Nodes with these names, and then stores the record.
     Release(Vec<String>, Record),
     /// It deletes the Node with this name, unless that has changed.
@@ -237,7 +240,8 @@ impl View {
     /// What this server watches for a stall.
     pub fn activity(&self) -> Activity {
         if self.record.performer.as_ref() == Some(&self.census.own) {
-            return Activity::Stages(self.record.open().map(|removal| (removal.id.clone(), removal.stage)).collect());
+            let state = |removal: &Removal| (removal.id.clone(), (removal.stage, self.owes_last_copy(removal)));
+            return Activity::Stages(self.record.open().map(state).collect());
         }
         Activity::Version(self.record.version.clone())
     }
@@ -265,7 +269,8 @@ impl View {
             return None;
         }
         // A node that has stayed silent for a long time is removed without a drain.
-        if is_stalled && let Some(silent) = record.open().find(|removal| self.step(removal) == Err(Wait::Return)) {
+        let is_given_up = |removal: &Removal| is_stalled && self.step(removal) == Err(Wait::Return);
+        if let Some(silent) = record.open().find(|removal| is_given_up(removal) && !self.owes_last_copy(removal)) {
             return Some(Step::Store(record.with(silent, Stage::Drained)));
         }
 
@@ -277,8 +282,14 @@ impl View {
             return Some(Step::Store(Record { performer: Some(own.clone()), ..record.clone() }));
         }
 
-        // A drain may never succeed, so all other steps come first.
-        record.open().filter_map(|removal| self.step(removal).ok()).min_by_key(|step| matches!(step, Step::Drain(..)))
+        let step = |it: &Removal| if is_given_up(it) { Some(Step::LastCopy(it.clone())) } else { self.step(it).ok() };
+        // A drain or a last copy may never succeed, so all other steps come first.
+        record.open().filter_map(step).min_by_key(|step| matches!(step, Step::Drain(..) | Step::LastCopy(_)))
+    }
+
+    /// Whether the node's data moves, and it still runs. Its pods outlive a k3s that has failed.
+    fn owes_last_copy(&self, removal: &Removal) -> bool {
+        removal.needs_last_copy && self.census.host(&removal.id).is_some_and(Host::is_up)
     }
 
     /// Whether the server `id` is up, and stays.
@@ -315,6 +326,7 @@ impl View {
         match self.step(removal) {
             Ok(Step::Drain(..)) => Some(Wait::Pods),
             Ok(_) => None,
+            Err(Wait::Return) if self.owes_last_copy(removal) => Some(Wait::Pods),
             Err(wait) => Some(wait),
         }
     }

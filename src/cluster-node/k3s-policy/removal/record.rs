@@ -154,7 +154,7 @@ impl Record {
     /// This record after a drain for `removal`. A drain that has not succeeded is repeated after the drains of the
     /// other nodes.
     pub fn after_drain(&self, removal: &Removal, has_succeeded: bool, outcome: String) -> Record {
-        let stage = if has_succeeded { Stage::Drained } else { Stage::Draining };
+        let stage = if has_succeeded { Stage::Drained } else { removal.stage };
         self.with(&Removal { drain: Some(outcome), ..removal.clone() }, stage)
     }
 

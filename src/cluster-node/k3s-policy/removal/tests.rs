@@ -36,6 +36,7 @@ struct Machine {
     name: String,
     address: Ipv4Addr,
     is_on: bool,
+    has_kubelet: bool,
     /// Its side of the partition.
     side: bool,
     /// The expulsions of which it has heard.
@@ -66,7 +67,8 @@ impl World {
             let id = Identity::from_seed(&[k; 32]).node_id().clone();
             let name = format!("Node{k}");
             let address = address(&id, Subnet::DEFAULT, 0);
-            Machine { id, name, address, is_on: true, side: false, expelled: BTreeSet::new(), pending: Vec::new() }
+            let expelled = BTreeSet::new();
+            Machine { id, name, address, is_on: true, has_kubelet: true, side: false, expelled, pending: Vec::new() }
         };
         World {
             machines: (0..MACHINES).map(machine).collect(),
@@ -113,7 +115,7 @@ impl World {
         let node = |(j, is_terminating): (&usize, &bool)| Registration {
             name: self.machines[*j].name.to_lowercase(),
             addresses: vec![self.machines[*j].address],
-            is_ready: self.reaches(k, *j),
+            is_ready: self.reaches(k, *j) && self.machines[*j].has_kubelet,
             is_terminating: *is_terminating,
             is_overdue: *is_terminating && self.finalizers.contains_key(j),
             finalizers: self.finalizers.get(j).cloned().unwrap_or_default(),
@@ -174,7 +176,9 @@ impl World {
             }
             _ if !self.has_api(k) => {}
             Step::Store(record) | Step::Release(_, record) => self.store(record),
-            Step::Drain(removal, _) => self.store(read.after_drain(&removal, drain == Drain::Succeeds, String::new())),
+            Step::Drain(removal, _) | Step::LastCopy(removal) => {
+                self.store(read.after_drain(&removal, drain == Drain::Succeeds, String::new()));
+            }
             Step::Delete(name) => {
                 let target = self.named(&name);
                 assert!(self.to_be_removed.contains(&target), "{name} was to stay");
@@ -342,6 +346,29 @@ fn repeated_drains_do_not_prolong_the_wait_for_a_silent_node() {
     assert_ne!(draining[0], silent[0]);
     assert_eq!(silent[0], later[0]);
     assert_ne!(silent[1], later[1], "the other server would take over");
+}
+
+#[test]
+fn a_running_node_without_a_kubelet_stays_until_it_has_made_its_last_copy_or_is_off() {
+    let mut waiting = World::new(1);
+    waiting.machines[3].has_kubelet = false;
+    waiting.store(waiting.admit(0, 3).unwrap().with_last_copy(&[waiting.machines[3].id.clone()]));
+    let work = |mut world: World, last_copy| {
+        for _ in 0..5 {
+            world.decide(0, Progress::Stalled);
+            world.perform(0, last_copy);
+        }
+        world
+    };
+    let is_deleted = |world: &World| world.nodes[&3];
+
+    let mut waiting = work(waiting, Drain::Fails);
+    assert!(!is_deleted(&waiting));
+    assert!(is_deleted(&work(waiting.clone(), Drain::Succeeds)));
+    let stalled = waiting.view(0).activity();
+    waiting.machines[3].is_on = false;
+    assert_ne!(waiting.view(0).activity(), stalled, "it may only reboot");
+    assert!(is_deleted(&work(waiting, Drain::Fails)));
 }
 
 #[test]

@@ -33,6 +33,11 @@ pub(crate) struct Running {
     pub(super) container: Container,
 }
 
+/// Whether any pod runs on this node.
+pub fn runs_pods(paths: &Paths) -> bool {
+    Running::all(paths).is_some()
+}
+
 impl Running {
     /// All containers but the sandboxes of pods. `None` if no sandbox runs either.
     pub(crate) fn all(paths: &Paths) -> Option<Vec<Running>> {

@@ -23,6 +23,8 @@ pub enum Request {
     Release(NodeId),
     /// Make a copy that begins after the first request with this number.
     LastCopy(u64),
+    /// Fail if any pod runs.
+    NoPods,
     /// Take over the data of a node once that is removed.
     Adopt(Adoption),
     /// The removal of this node is cancelled.
