@@ -51,9 +51,8 @@ pub(crate) fn fetch(
 
     let restic = Restic::new(paths, settings, Some(lock))?;
     let all = restic.snapshots()?;
-    let lines = line::all(&all);
-    let line = lines.iter().max_by_key(|line| line.snapshots.last().map(|it| it.time)).ok_or("its copy is empty")?;
-    let snapshot = adoption::state_of(line, wanted.path, wanted.adoption.has_last_copy).ok_or("its copy lacks it")?;
+    let line = line::last_written(&all).ok_or("its copy is empty")?;
+    let snapshot = adoption::state_of(&line, wanted.path, wanted.adoption.has_last_copy).ok_or("its copy lacks it")?;
 
     let fetched = placement::fetched(&target, snapshot);
     Download { snapshot, inner: "", fetched: &fetched, target: &target }.perform(&restic, lock, None)?;

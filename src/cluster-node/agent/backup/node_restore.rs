@@ -1,8 +1,10 @@
 //! Performs the stages of a [restore of a whole node](upkeep::backup::node_restore), once its settings are applied.
 
 use std::path::{Path, PathBuf};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
 
-use log::info;
+use log::{info, warn};
 
 use super::download::{self, Download, Failure};
 use super::lock::Lock;
@@ -20,10 +22,15 @@ use mesh::NodeId;
 use network::report::Document;
 use node::Paths;
 use node::state::backup::{KEPT, Settings};
-use node::state::local_node;
 use node::state::node_restore::{self, FILE};
-use upkeep::backup::node_restore::{Intent, Item, ItemState, Living, Stage};
-use upkeep::backup::volume;
+use node::state::{copies, local_node};
+use upkeep::backup::copy::Snapshot;
+use upkeep::backup::node_restore::{FromCopy, Intent, Item, ItemState, Living, Stage};
+use upkeep::backup::{line, volume};
+
+/// The wait for the tunnels to the living members, one of which may hold a newer copy.
+const TUNNEL_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The outcome of one attempt at a stage.
 enum Progress {
@@ -131,29 +138,76 @@ impl Successor<'_> {
         FILE.write(self.paths, &self.intent).map_err(|error| failed(&FILE.path(self.paths), &error))
     }
 
-    fn settings(&self) -> base::Result<Settings> {
-        if let Some(holder) = &self.intent.holder {
+    /// The settings of the repository that has `snapshot`.
+    fn settings(&self, snapshot: &Snapshot) -> base::Result<Settings> {
+        if let Some(FromCopy { holder, source, snapshots }) = &self.intent.copy
+            && snapshots.contains(&snapshot.id)
+        {
             let mut copies =
-                locate::predecessor(self.paths, self.config, &self.intent.series).into_iter().map(|(_, it)| it);
+                locate::predecessor(self.paths, self.config, source.as_str()).into_iter().map(|(_, it)| it);
             let copy = copies.find(|settings| settings.holder() == Some(holder));
-            return copy.ok_or_else(|| format!("{holder}, which holds the copy, does not answer").into());
+            let remedy = format!("start it, or take the backups by 'node-agent restore {}'", self.intent.name);
+            return copy.ok_or_else(|| format!("{holder}, which holds the copy, does not answer; {remedy}").into());
         }
 
         let settings = Settings::of(self.paths, self.config)?;
         settings.ok_or_else(|| "backups are off; set backup.to and backup.password".into())
     }
 
+    /// The other nodes that gossip shows alive.
+    fn roll_call(&self) -> Vec<Living> {
+        let key = manifest::gossip_key(self.paths).unwrap_or_default();
+        roll_call::living(&self.intent.addresses, &key, repository::own_id(self.paths, self.config).as_deref())
+    }
+
+    /// Looks for the predecessor's copy once, as soon as a member answers. The command could not: only a member reads it.
+    fn seek_copy(&mut self) -> base::Result<()> {
+        if self.intent.seeks_after.is_none() || copies::exemption(self.paths, self.config).is_some() {
+            return Ok(());
+        }
+
+        drop(self.lock.step("looking for a newer copy".to_owned(), 0));
+        let living = self.roll_call();
+        let has_tunnels = |connected: Vec<Living>| living.iter().all(|it| connected.contains(it));
+        let began = Instant::now();
+        while !has_tunnels(self.connected()) && began.elapsed() < TUNNEL_TIMEOUT {
+            sleep(POLL_INTERVAL);
+        }
+
+        if self.connected().is_empty() {
+            return Ok(());
+        }
+
+        if let Err(cause) = self.take_newer() {
+            warn!("unable to read the copy of {}: {cause}; taking its backups", self.intent.name);
+        }
+        self.intent.seeks_after = None;
+        self.store()
+    }
+
+    fn take_newer(&mut self) -> base::Result<()> {
+        let found = locate::predecessor(self.paths, self.config, &self.intent.series).into_iter().next();
+        let Some((held, settings)) = found else { return Ok(()) };
+        let all = Restic::new(self.paths, &settings, Some(self.lock))?.snapshots()?;
+        let present = held.contents.iter().flat_map(|it| &it.volumes).filter(|it| it.is_present);
+        let directories = Vec::from_iter(present.map(|it| it.path.as_str()));
+
+        let snapshots = self.intent.take_newer(&line::last_written(&all).unwrap_or_default(), &directories);
+        let holder = settings.holder().unwrap_or_default().to_owned();
+        self.intent.copy = Some(FromCopy { holder, source: held.id, snapshots });
+        Ok(())
+    }
+
     /// Restores all missing items. One item's failure does not stop the others.
     fn restore_files(&mut self) -> base::Result<Progress> {
-        let settings = self.settings()?;
-        let restic = Restic::new(self.paths, &settings, Some(self.lock))?;
+        self.seek_copy()?;
 
         let mut causes = Vec::new();
         for index in 0..self.intent.items.len() {
             // Each step works on a copy of the item, which is stored if it has changed. An item may take several steps.
             while self.intent.items[index].is_missing() {
                 let mut item = self.intent.items[index].clone();
-                let result = self.step(&restic, &mut item);
+                let result = self.step(&mut item);
                 let name = volume::name(&item.target);
                 let replaces = item.replaces;
                 if self.intent.items[index] != item {
@@ -180,7 +234,7 @@ impl Successor<'_> {
     }
 
     /// Performs the next step of an item that is missing.
-    fn step(&self, restic: &Restic, item: &mut Item) -> Result<(), Obstacle> {
+    fn step(&self, item: &mut Item) -> Result<(), Obstacle> {
         let target = self.paths.resolve(Path::new(&item.target));
         let unwritable = |error| Obstacle::Disk(failed(&target, &error));
         sources::require_disk(self.paths, self.config, &target).map_err(Obstacle::Disk)?;
@@ -207,9 +261,11 @@ impl Successor<'_> {
             return Err(Obstacle::Backup(cause.as_str().into()));
         }
 
+        let settings = self.settings(&item.snapshot).map_err(Obstacle::General)?;
+        let restic = Restic::new(self.paths, &settings, Some(self.lock)).map_err(Obstacle::General)?;
         restic.probe().map_err(|error| Obstacle::General(error.into()))?;
         let download = Download { snapshot: &item.snapshot, inner: "", fetched: &fetched, target: &target };
-        let cause = match download.perform(restic, self.lock, None) {
+        let cause = match download.perform(&restic, self.lock, None) {
             Ok(_) if download::is_cut(&item.snapshot, &fetched) => format!(
                 "'restic repair' has cut files of its backup short, which is in {}; 'node-agent restore --volume {}' \
                  takes it as it is",
@@ -218,7 +274,7 @@ impl Successor<'_> {
             ),
             Ok(warning) => {
                 item.state = ItemState::Fetched;
-                item.warning = warning;
+                item.warning = warning.or(item.warning.take());
                 return Ok(());
             }
             Err(Failure::Repository(cause)) => return Err(Obstacle::General(cause)),
@@ -231,17 +287,22 @@ impl Successor<'_> {
     }
 
     /// Removes the predecessor from the living cluster, or prepares a new cluster.
-    fn take_place(&self, remove: impl Fn(&NodeId) -> base::Result<()>) -> base::Result<Progress> {
+    fn take_place(&mut self, remove: impl Fn(&NodeId) -> base::Result<()>) -> base::Result<Progress> {
         drop(self.lock.step("looking for the cluster".to_owned(), 0));
         let own_id = repository::own_id(self.paths, self.config);
         let runs_k3s = self.config.is_k3s_enabled();
-        let key = manifest::gossip_key(self.paths).unwrap_or_default();
         let connected = self.connected();
-        let mut living = roll_call::living(&self.intent.addresses, &key, own_id.as_deref());
+        let mut living = self.roll_call();
         living.extend(connected.clone());
 
         if let Some(cause) = self.intent.objection(&living).or_else(|| self.intent.wait(&connected, runs_k3s)) {
             return Ok(Progress::Waits(cause));
+        }
+
+        // No member may have answered while the files were fetched.
+        self.seek_copy()?;
+        if self.intent.items.iter().any(Item::is_missing) {
+            return Ok(Progress::Next(Stage::Files));
         }
 
         if self.intent.is_new_cluster || connected.is_empty() {
@@ -284,7 +345,7 @@ impl Successor<'_> {
     /// Fetches the snapshot of etcd, and requests its restore before k3s may start.
     fn fetch_etcd(&self) -> base::Result<()> {
         let snapshot = self.intent.etcd.as_ref().ok_or("its backups have no snapshot of etcd")?;
-        let settings = self.settings()?;
+        let settings = self.settings(snapshot)?;
         let staging = etcd_staging_directory(self.paths);
         let restic = Restic::new(self.paths, &settings, Some(self.lock))?;
         restic.probe()?;

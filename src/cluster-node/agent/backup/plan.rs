@@ -8,7 +8,7 @@ use super::{download, mount_table, placement, sources};
 use base::text::printable;
 use config::{Config, NodeYaml};
 use node::state::backup::KEPT;
-use node::state::node_restore;
+use node::state::{copies, node_restore};
 use node::{Paths, files};
 use upkeep::backup::copy::Snapshot;
 use upkeep::backup::node_restore::{Intent, Item, ItemState, origin};
@@ -41,6 +41,9 @@ impl Plan<'_> {
 
         let mut promised = BTreeMap::new();
         lines.extend(self.intent.items.iter().map(|item| self.outlook(&new.config, item, &mut promised)));
+        if self.intent.seeks_after.is_some() && copies::exemption(self.paths, &new.config).is_none() {
+            lines.push("takes later files from the node's copy, if another node holds one".to_owned());
+        }
         let left_out = self.notes.iter().cloned().chain(self.settings_left_out());
         lines.extend(left_out.map(|it| format!("not restored: {it}")));
 

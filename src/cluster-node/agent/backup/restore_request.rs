@@ -32,7 +32,7 @@ use node::{Paths, clock, confirm, print_text};
 use upkeep::backup::at::At;
 use upkeep::backup::copy::Snapshot;
 use upkeep::backup::line::{self, Line};
-use upkeep::backup::node_restore::{Backups, Intent, Living, MANIFEST, Manifest, Stage, origin};
+use upkeep::backup::node_restore::{Backups, FromCopy, Intent, Living, MANIFEST, Manifest, Stage, origin};
 use upkeep::backup::state::{REPAIR, State};
 use upkeep::backup::successor_settings::{self, Files};
 
@@ -161,11 +161,20 @@ fn prepare(
     let (series, position) = backups.end();
     let Manifest { address, seeds, members, .. } = &saved.manifest;
     let own_seeds = if is_invited { seeds::read(paths) } else { Vec::new() };
-    let intent = Intent {
+    let snapshots = items.iter().map(|item| &item.snapshot).chain(backups.etcd()).map(|it| it.id.clone()).collect();
+    let copy = match repository.settings.holder() {
+        Some(holder) => {
+            Some(FromCopy { holder: holder.to_owned(), source: series.parse().map_err(base::Error::new)?, snapshots })
+        }
+        None => None,
+    };
+    let seeks_copy = copy.is_none() && *request.at == At::Latest && !members.is_empty();
+    let mut intent = Intent {
         name: request.name.to_owned(),
         series,
         position,
-        holder: repository.settings.holder().map(str::to_owned),
+        seeks_after: seeks_copy.then_some(backups.settings.time),
+        copy,
         is_new_cluster: request.is_new_cluster,
         was_alone: members.is_empty(),
         addresses: address.iter().chain(seeds).chain(&own_seeds).cloned().collect(),
@@ -175,6 +184,9 @@ fn prepare(
         stage: Stage::Files,
         obstacle: None,
     };
+    if let Some(earlier) = earlier {
+        intent.keep_newer(earlier);
+    }
     require_etcd(&intent, &new.config)?;
 
     let key = if is_invited { manifest::gossip_key(paths) } else { new.config.gossip_key() };

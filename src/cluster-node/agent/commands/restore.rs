@@ -1,13 +1,10 @@
 //! `node-agent restore`.
 
-use log::info;
-
 use super::arguments::RestoreArgs;
 use super::backup::{at, failure, required};
 use crate::backup::restore_request::{self, RestoreRequest};
 use crate::backup::{cancel, volume_restore};
 use crate::copies::locate;
-use base::text::printable;
 use node::state::backup::Settings;
 use node::{Failure, Host, print_text};
 
@@ -28,15 +25,8 @@ pub(super) fn command(host: &Host, args: &RestoreArgs) -> Result<(), Failure> {
         return print_text(&volume_restore::volume(paths, config, &request).map_err(failed)?);
     }
 
-    let backups = Settings::of(paths, config).map_err(failed)?;
-    let copy = locate::predecessor(paths, config, from.unwrap_or(name)).into_iter().next();
-    if let (Some(_), Some((id, settings))) = (&backups, &copy) {
-        let holder = settings.holder().unwrap_or_default();
-        let remedy =
-            format!("afterwards, 'node-agent restore --volume VOLUME --from {name}/{id}' takes the newest state");
-        info!("{} has a copy that may be newer than the backup; {remedy}", printable(holder));
-    }
-    let settings = required(Ok(backups.or(copy.map(|(_, settings)| settings)))).map_err(failed)?;
+    let copy = || locate::predecessor(paths, config, from.unwrap_or(name)).into_iter().next().map(|(_, it)| it);
+    let settings = required(Settings::of(paths, config).map(|backups| backups.or_else(copy))).map_err(failed)?;
     let request = RestoreRequest { name, from, is_new_cluster: args.new_cluster, at, is_confirmed: args.yes };
     restore_request::submit(paths, config, settings, &request).map_err(failed)
 }

@@ -6,7 +6,6 @@ use log::warn;
 
 use super::peers::{Peer, Peers};
 use config::Config;
-use mesh::NodeId;
 use node::Paths;
 use node::state::backup::Settings;
 use upkeep::copies::held::{Fate, Held};
@@ -32,12 +31,12 @@ pub(crate) fn settings(paths: &Paths, config: &Config, from: Option<&str>) -> Ve
 }
 
 /// Like [`settings`], for the restore of a whole node. This node may have that name too, and a copy of its own.
-pub(crate) fn predecessor(paths: &Paths, config: &Config, from: &str) -> Vec<(NodeId, Settings)> {
+pub(crate) fn predecessor(paths: &Paths, config: &Config, from: &str) -> Vec<(Held, Settings)> {
     let Ok(peers) = Peers::read(paths) else { return Vec::new() };
     open(&peers, config, from, |held| held.id != *peers.own_id())
 }
 
-fn open(peers: &Peers, config: &Config, from: &str, is_wanted: impl Fn(&Held) -> bool) -> Vec<(NodeId, Settings)> {
+fn open(peers: &Peers, config: &Config, from: &str, is_wanted: impl Fn(&Held) -> bool) -> Vec<(Held, Settings)> {
     let offers = peers.offers();
     let id = from.split_once('/').map_or(from, |(_, id)| id);
     let mut found =
@@ -53,7 +52,7 @@ fn open(peers: &Peers, config: &Config, from: &str, is_wanted: impl Fn(&Held) ->
     let mut all = Vec::new();
     for (holder, held) in found {
         match peers.reading(config, holder, held) {
-            Ok(settings) => all.push((held.id.clone(), settings)),
+            Ok(settings) => all.push((held.clone(), settings)),
             Err(cause) => warn!("unable to open a copy: {cause}; going on without it"),
         }
     }

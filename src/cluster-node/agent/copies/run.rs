@@ -110,15 +110,14 @@ fn attempt(paths: &Paths, config: &Config, lock: &Lock, urgency: Urgency, state:
     Ok(())
 }
 
-/// Releases the copy from which this node was restored in full. Each run repeats that, because its holder may be away.
+/// Releases the copy of the node that this one has restored in full. Each run repeats that, because its holder may be away.
 fn release_predecessor(paths: &Paths, peers: &Peers) {
     let Some(intent) = node_restore::FILE.intact(paths) else { return };
-    let holder = peers.all.iter().find(|peer| peer.is_alive && Some(&peer.name) == intent.holder.as_ref());
-    if let (Some(holder), Ok(predecessor)) = (holder, intent.series.parse())
+    if let Some(copy) = intent.copy
+        && let Some(holder) = peers.all.iter().find(|peer| peer.is_alive && peer.name == copy.holder)
         && intent.items.iter().all(|item| item.state == ItemState::Restored)
-        && predecessor != *peers.own_id()
     {
-        drop(peers.ask(holder, &Request::Release(predecessor)));
+        drop(peers.ask(holder, &Request::Release(copy.source)));
     }
 }
 

@@ -69,6 +69,11 @@ pub fn all(snapshots: &[Snapshot]) -> Vec<Line<'_>> {
     open
 }
 
+/// The line with the latest snapshot.
+pub fn last_written(snapshots: &[Snapshot]) -> Option<Line<'_>> {
+    all(snapshots).into_iter().max_by_key(|line| line.snapshots.last().map(|it| it.time))
+}
+
 /// Whether the line of another node includes the last snapshot of `line`.
 fn is_continued(line: &Line, lines: &[Line]) -> bool {
     let Some(last) = line.snapshots.last() else { return false };

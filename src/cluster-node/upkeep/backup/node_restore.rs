@@ -12,7 +12,10 @@ use super::copy::{ETCD, Kind, SETTINGS, Snapshot};
 use super::line::{self, Line, Moment};
 use super::record::{Position, Predecessor};
 use super::{date, volume};
+use crate::copies::adoption::{last_true, state_of};
+use base::UnixTime;
 use k3s_policy::version::Version;
+use mesh::NodeId;
 use render::size;
 
 /// The name of the [`Manifest`] among the saved settings.
@@ -185,22 +188,29 @@ impl<'a> Backups<'a> {
         for &source in &wanted {
             let copies = line.of_sources(|it| it.source == source);
             let best = self.best(&copies, source).or_else(|| copies.snapshots.last().copied());
-            let is_safe_path = source.starts_with('/') && !source.contains("/..");
             match best {
-                Some(snapshot) if is_safe_path => {
+                Some(snapshot) if is_safe_path(source) => {
                     items.push(Item::new(snapshot));
                     notes.extend(copies.later_copies(snapshot).into_iter().map(later_note));
                 }
                 _ => notes.push(format!("{} has no backup", volume::name(source))),
             }
         }
-        // Volumes come first. A saved disk may contain them too, but their own snapshots are the better copies.
-        items.sort_by_key(|item| volume::claim(&item.target).is_none());
+        volumes_first(&mut items);
 
         let gone = saved.difference(&wanted).map(|source| volume::name(source));
         notes.extend(gone.map(|name| format!("{name} was gone before the last backup; an earlier --at has it")));
         (items, notes)
     }
+}
+
+fn is_safe_path(source: &str) -> bool {
+    source.starts_with('/') && !source.contains("/..")
+}
+
+/// A saved disk may contain the volumes too, but their own snapshots are the better copies.
+fn volumes_first(items: &mut [Item]) {
+    items.sort_by_key(|item| volume::claim(&item.target).is_none());
 }
 
 fn later_note(later: &Snapshot) -> String {
@@ -255,6 +265,22 @@ impl Item {
             replaces: false,
             warning: None,
         }
+    }
+
+    /// Takes `state` in place of its backup, if that is later. As in a move, a live state displaces a complete one only
+    /// after a day. Returns whether it has.
+    fn update(&mut self, state: &Snapshot) -> bool {
+        let backup = &self.snapshot;
+        if self.state == ItemState::Skipped || (backup.kind.has_data() && state.time <= backup.time) {
+            return false;
+        }
+        if state.kind > backup.kind && state.time <= backup.time + date::DAY {
+            self.warning = Some(format!("the node's copy has {}", state.described()));
+            return false;
+        }
+
+        *self = Item { replaces: self.replaces || self.state != ItemState::Wanted, ..Item::new(state) };
+        true
     }
 
     /// Whether the restore has yet to put it in its place.
@@ -326,9 +352,11 @@ pub struct Intent {
     /// The last snapshot that the restore has taken; `None` if 0.3.0 has made the restore.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub position: Option<Position>,
-    /// The name of the node that holds the predecessor's copy; `None` for a restore from `backup.to`.
+    /// The time of the last backup, while the successor has yet to look for later files in the predecessor's copy.
+    #[serde(default, with = "base::time::seconds", skip_serializing_if = "Option::is_none")]
+    pub seeks_after: Option<UnixTime>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub holder: Option<String>,
+    pub copy: Option<FromCopy>,
     /// Whether the owner has said that no server is left.
     pub is_new_cluster: bool,
     /// Whether the predecessor was the only member.
@@ -345,6 +373,15 @@ pub struct Intent {
     pub stage: Stage,
     /// Why that stage has not ended at the last attempt.
     pub obstacle: Option<String>,
+}
+
+/// The predecessor's copy on another node.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub struct FromCopy {
+    pub holder: String,
+    pub source: NodeId,
+    /// The ids of the snapshots that are taken from there, and not from `backup.to`.
+    pub snapshots: BTreeSet<String>,
 }
 
 /// Another node that the cluster's gossip shows alive.
@@ -369,6 +406,38 @@ impl Intent {
             return None;
         }
         Some(Predecessor { node_id: self.series.clone(), position })
+    }
+
+    /// Takes those of the `directories` that are later in the copy with this `line`. Returns the ids of their snapshots.
+    pub fn take_newer(&mut self, line: &Line, directories: &[&str]) -> BTreeSet<String> {
+        let states = directories.iter().filter_map(|path| state_of(line, path, false));
+
+        let mut taken = BTreeSet::new();
+        for state in states.filter(|it| it.kind.has_data() && is_safe_path(&it.source)) {
+            if let Some(item) = self.items.iter_mut().find(|item| item.target == state.source) {
+                taken.extend(item.update(state).then(|| state.id.clone()));
+            // An earlier state is of a directory that was gone at the last backup.
+            } else if Some(last_true(state)) > self.seeks_after {
+                self.items.push(Item::new(state));
+                taken.insert(state.id.clone());
+            }
+        }
+        volumes_first(&mut self.items);
+        taken
+    }
+
+    /// Keeps what the same restore has brought from the copy before it was repeated.
+    pub fn keep_newer(&mut self, earlier: &Intent) {
+        if self.seeks_after.is_none() || earlier.copy.is_none() || self.series != earlier.series {
+            return;
+        }
+        for item in earlier.items.iter().filter(|item| item.state == ItemState::Restored) {
+            self.items.retain(|it| it.target != item.target || it.snapshot.time > item.snapshot.time);
+            if self.items.iter().all(|it| it.target != item.target) {
+                self.items.push(item.clone());
+            }
+        }
+        volumes_first(&mut self.items);
     }
 
     /// Records that `restore --volume` has brought a source that was missing.
@@ -435,7 +504,7 @@ impl Intent {
 
 #[cfg(test)]
 mod tests {
-    use super::{Backups, ETCD, Intent, Item, ItemState, Kind, Living, Manifest, Moment, Stage};
+    use super::{Backups, ETCD, Intent, Item, ItemState, Kind, Living, Manifest, Moment, Snapshot, Stage, UnixTime};
     use crate::backup::date::day_number;
     use crate::backup::story::{DB, Story, at};
 
@@ -545,12 +614,30 @@ mod tests {
     }
 
     #[test]
+    fn a_copy_displaces_a_backup_only_if_it_is_later_and_as_consistent_or_a_day_later() {
+        let state = |kind, hour: u64| Snapshot { kind, time: UnixTime::from_secs(hour * 3600), ..Snapshot::default() };
+        let takes = |backup, kind, hour| Item::new(&state(backup, 10)).update(&state(kind, hour));
+
+        assert!(takes(Kind::Complete, Kind::Complete, 11));
+        assert!(takes(Kind::Live, Kind::Live, 11));
+        assert!(!takes(Kind::Live, Kind::Complete, 9));
+        assert!(!takes(Kind::Complete, Kind::Live, 11));
+        assert!(takes(Kind::Complete, Kind::Live, 35));
+        assert!(takes(Kind::Partial, Kind::Live, 9));
+
+        let mut restored = Item { state: ItemState::Restored, ..Item::new(&state(Kind::Complete, 10)) };
+        assert!(restored.update(&state(Kind::Complete, 11)));
+        assert_eq!((restored.state, restored.replaces), (ItemState::Wanted, true));
+    }
+
+    #[test]
     fn a_restore_waits_for_a_server_unless_a_new_cluster_is_requested() {
         let joining = Intent {
             name: "n1".to_owned(),
             series: String::new(),
             position: None,
-            holder: None,
+            seeks_after: None,
+            copy: None,
             is_new_cluster: false,
             was_alone: false,
             addresses: Vec::new(),
