@@ -46,7 +46,7 @@ impl Housekeeping<'_> {
         let retention = if state.check_failure.is_none() { self.retention } else { None };
         let mut expired = Vec::new();
         if let Some(retention) = retention {
-            expired = retention::expired(line, retention, clock::unix_time());
+            expired = retention::expired(line, retention, &state.absent, clock::unix_time());
             expired.extend(line.snapshots.iter().filter(|it| self.replaced.contains(&it.id)));
         }
         self.forget(&expired, state);

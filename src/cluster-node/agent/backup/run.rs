@@ -252,6 +252,7 @@ impl<'a> Run<'a> {
             self.outcome.length = self.state.serial.map(|_| began.elapsed());
             let may_forget = backup::ignored_settings(self.paths).is_empty();
             let retention = may_forget.then_some(self.settings.backup.retention);
+            self.note_absent();
             let housekeeping = Housekeeping {
                 paths: self.paths,
                 restic: &self.restic,
@@ -264,6 +265,13 @@ impl<'a> Run<'a> {
             store(self.paths, self.settings, self.state);
         }
         self.outcome
+    }
+
+    /// After a failure, a directory may only lack its disk, so its time begins anew.
+    fn note_absent(&mut self) {
+        let absent = self.outcome.volumes.iter().filter(|it| !it.is_present && self.failures.is_empty());
+        let since = |path: &String| self.state.absent.get(path).copied().unwrap_or_else(clock::unix_time);
+        self.state.absent = absent.map(|it| (it.path.clone(), since(&it.path))).collect();
     }
 
     /// Saves all sources, and then the record. One source's failure does not stop the others.

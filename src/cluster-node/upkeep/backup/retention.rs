@@ -10,6 +10,7 @@ use std::time::Duration;
 use super::copy::{Kind, Snapshot};
 use super::date::{DAY, day_number};
 use super::line::Line;
+use super::volume;
 use base::UnixTime;
 use config::backup::Retention;
 use units::logs::line::date;
@@ -44,8 +45,14 @@ impl Series<'_> {
     }
 }
 
-/// The snapshots that the node of `line` forgets.
-pub fn expired<'a>(line: &Line<'a>, retention: Retention, now: UnixTime) -> Vec<&'a Snapshot> {
+/// The snapshots that the node of `line` forgets. Those of the `deleted` sources go too, once they are outlived.
+/// Each of these has the time of the first run without it.
+pub fn expired<'a>(
+    line: &Line<'a>,
+    retention: Retention,
+    deleted: &BTreeMap<String, UnixTime>,
+    now: UnixTime,
+) -> Vec<&'a Snapshot> {
     let own = || line.snapshots.iter().chain(&line.unrecorded).copied().filter(|it| it.node_id == line.node_id);
     let mut all_series = BTreeMap::<Series, Vec<&Snapshot>>::new();
     for snapshot in own().rev() {
@@ -56,6 +63,9 @@ pub fn expired<'a>(line: &Line<'a>, retention: Retention, now: UnixTime) -> Vec<
     let is_intact = |it: &Snapshot| matches!(Series::of(it), Series::Recorded(_, kind) if kind.has_data());
     // A snapshot that may lack files is dropped even if its series retains it, once it is old and outlived.
     kept.retain(|it| is_intact(it) || is_recent(it, now) || !is_outlived(it, line, retention));
+    for (source, _) in deleted.iter().filter(|(source, since)| is_forsaken(source, **since, line, retention)) {
+        kept.retain(|it| it.source != *source);
+    }
 
     let kept_ids = BTreeSet::from_iter(kept.iter().map(|it| &it.id));
     // All snapshots of a run have the same position, so a position identifies the run.
@@ -78,16 +88,26 @@ fn is_outlived(snapshot: &Snapshot, line: &Line, retention: Retention) -> bool {
 
     let of_source =
         line.snapshots.iter().copied().filter(|it| it.node_id == line.node_id && it.source == snapshot.source);
-    let later_days =
-        Vec::from_iter(of_source.filter(is_at_least_as_good).filter(is_later).map(|it| day_number(it.time)));
+    fill_periods(of_source.filter(is_at_least_as_good).filter(is_later), snapshot.time, retention)
+}
 
+/// Whether `source` is a claim, and the runs without it fill each period of the retention. Any other directory may only
+/// have lost its disk, whereas kubelet creates that of a claim again.
+fn is_forsaken(source: &str, since: UnixTime, line: &Line, retention: Retention) -> bool {
+    let runs = line.snapshots.iter().copied().filter(|it| it.record.is_some() && it.time > since);
+    volume::claim(source).is_some() && fill_periods(runs, since, retention)
+}
+
+/// Whether the `later` snapshots fill each period of the retention, without the period of the time `since`.
+fn fill_periods<'a>(later: impl Iterator<Item = &'a Snapshot>, since: UnixTime, retention: Retention) -> bool {
+    let later_days = Vec::from_iter(later.map(|it| day_number(it.time)));
     if later_days.is_empty() {
         return false;
     }
 
     periods(retention).into_iter().all(|(count, period)| {
         let mut later = BTreeSet::from_iter(later_days.iter().copied().map(period));
-        later.remove(&period(day_number(snapshot.time)));
+        later.remove(&period(day_number(since)));
         later.len() >= count
     })
 }
@@ -130,7 +150,7 @@ fn retained<'a>(newest_first: &[&'a Snapshot], retention: Retention, now: UnixTi
 
 #[cfg(test)]
 mod tests {
-    use super::{Kind, Retention, day_number, expired};
+    use super::{BTreeMap, Kind, Retention, day_number, expired};
     use crate::backup::story::{DB, Story, midnight};
 
     const DEFAULT: Retention = Retention { days: 7, weeks: 4, months: 6 };
@@ -139,7 +159,9 @@ mod tests {
     fn nights(story: &mut Story, days: impl IntoIterator<Item = u64>, node: &str, kind: Kind, retention: Retention) {
         for day in days {
             story.run(node, day, &[(DB, kind)]);
-            let gone = Vec::from_iter(expired(&story.line(node), retention, midnight(day)).into_iter().cloned());
+            let gone = Vec::from_iter(
+                expired(&story.line(node), retention, &BTreeMap::new(), midnight(day)).into_iter().cloned(),
+            );
             story.forget(&gone);
         }
     }
@@ -158,6 +180,25 @@ mod tests {
             [211, 242, 272, 303, 333, 346, 353, 358, 359, 360, 361, 362, 363, 364]
         );
         assert_eq!(story.all.len(), 28);
+    }
+
+    #[test]
+    fn a_deleted_claim_goes_once_it_is_outlived_and_a_missing_disk_stays() {
+        let retention = crate::copies::source::RETENTION;
+        let deleted = BTreeMap::from([DB, "/mnt/disk"].map(|source| (source.to_owned(), midnight(1))));
+        let mut story = Story::default();
+        story.run("n", 0, &[(DB, Kind::Complete), ("/mnt/disk", Kind::Complete)]);
+
+        // The node is off for a year, which counts for nothing.
+        for day in 365..385 {
+            story.run("n", day, &[]);
+            let gone =
+                Vec::from_iter(expired(&story.line("n"), retention, &deleted, midnight(day)).into_iter().cloned());
+            story.forget(&gone);
+            assert!(day >= 371 || days(&story, Kind::Complete) == [0], "{day}");
+        }
+        assert_eq!(days(&story, Kind::Complete), [0_u64; 0]);
+        assert!(story.all.iter().any(|it| it.source == "/mnt/disk"));
     }
 
     #[test]

@@ -79,6 +79,9 @@ pub struct State {
     pub succeeded: Option<UnixTime>,
     /// The sources that changed while that run read them.
     pub live: Vec<Live>,
+    /// The directories of a copy that the node no longer has, each with the time of the first run without it.
+    #[serde(with = "base::time::seconds", skip_serializing_if = "BTreeMap::is_empty")]
+    pub absent: BTreeMap<String, UnixTime>,
     /// When a repository that had backups was found missing, and was created again.
     #[serde(with = "base::time::seconds")]
     pub lost: Option<UnixTime>,
