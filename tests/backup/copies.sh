@@ -110,6 +110,26 @@ the_newer_of_both_places_is_restored() {
     sed -i '$d' n2/etc/cluster-os/node.yaml
 }
 
+is_uploading() { at 2 backup status --json | jq -e '.progress.step == "saving default/db"'; }
+has_copy() { [ "$(fetch "$other" 2 db)" = "$1" ]; }
+end_backups() { ! pkill -KILL -f 'backup now|^restic .* backup '; }
+
+a_slow_backup_holds_up_no_copy() {
+    echo "backup: {to: $work/nas, password: a-password, upload_limit: 100kbit}" >>n2/etc/cluster-os/node.yaml
+    head -c 5M /dev/urandom >"$(claim 2 db)/large" || return
+    at 2 backup now &
+    within "$generous" is_uploading || return
+
+    put "$(claim 2 db)" meanwhile || return
+    at 2 backup now &
+    within "$generous" has_copy meanwhile || return
+    is_uploading || return
+
+    sed -i '$d' n2/etc/cluster-os/node.yaml || return
+    rm "$(claim 2 db)/large" || return
+    within "$generous" end_backups
+}
+
 what_does_not_fit_is_named() {
     mkdir -p "$(claim 2 films)" || return
     head -c 150M /dev/urandom >"$(claim 2 films)/film" || return
@@ -176,7 +196,8 @@ one_command_moves_a_dead_nodes_data() {
     refuses 'it is ephemeral' at 1 remove n2 --move-to n4 || return
     refuses 'needs version 0.5.0' at 1 remove n2 --move-to n5 || return
     says "would move default/db" at 1 remove n2 --dry-run || return
-    at 1 remove n2 --move-to "n$other" || return
+    refuses 'repeat the command with --yes' at 1 remove n2 || return
+    at 1 remove n2 --move-to "n$other" --yes || return
 
     has_contents "$(claim "$other" db)" five || return
     has_contents "n$other/data/notes" theirs || return
@@ -185,7 +206,7 @@ one_command_moves_a_dead_nodes_data() {
 
     # A repeated command leaves what the app has written since.
     put "$(claim "$other" db)" six || return
-    at 1 remove n2 --move-to "n$other" || true
+    at 1 remove n2 --move-to "n$other" --yes || true
     has_contents "$(claim "$other" db)" six
 }
 
@@ -195,7 +216,7 @@ a_living_node_moves_with_its_last_write() {
     mount -o remount,ro "n$other" || return
     refuses 'or switch it off' at "$holder" remove "n$other" || return
     mount -o remount,rw "n$other" || return
-    says "to n$holder, with its last write" at "$holder" remove "n$other" || return
+    says "to n$holder, with its last write" at "$holder" remove "n$other" --yes || return
     has_contents "$(claim "$holder" db)" seven
 }
 
@@ -231,16 +252,62 @@ a_namesake_gets_the_data_first() {
     power_on 3 || return
     within "$generous" says 'to n2' at 1 remove "$old" --dry-run || return
     refuses 'belong to the new n2' at 1 remove "$old" --move-to n1 || return
-    at 1 remove "$old" || return
+    at 1 remove "$old" --yes || return
     has_contents "$(claim 3 db)" one || return
     grep -m 1 -E 'default/db of n2 is in|expels' n3.log | grep default/db
 }
 
+# The new node n3 knows only the place of the backups, which lack the last write, and the second claim.
+a_restore_takes_the_newer_copy() {
+    local backup="backup: {to: $work/nas, password: a-password}"
+    remove_nodes || return
+    rm -rf nas && mkdir nas || return
+    add_node 1 100m && add_node 2 100m "$backup" && add_node 3 100m || return
+    put "$(claim 2 db)" one || return
+    start_nodes 1 2 || return
+    at 2 backup now || return
+
+    sed -i '$d' n2/etc/cluster-os/node.yaml || return
+    put "$(claim 2 db)" two || return
+    put "$(claim 2 mail)" letter || return
+    at 2 backup now || return
+    cut_power 2 || return
+    within "$generous" misses 1 2 || return
+
+    printf '%s\n' "$backup" 'discovery: {advertise: 10.0.0.3}' >n3/etc/cluster-os/node.yaml
+    at 3 restore n2 --yes || return
+    at 3 init || return
+    sed -i 's/wg2/wg3/' n3/etc/cluster-os/node.yaml || return
+    power_on 3 || return
+    within "$generous" test -e "$(claim 3 db)" -a -e "$(claim 3 mail)" || because "$(at 3 backup status)" || return
+    has_contents "$(claim 3 db)" two || return
+
+    # A repeated command keeps what has come.
+    within "$generous" says 'no server of k3s' at 3 backup status || return
+    at 3 restore n2 --yes || return
+    at 3 backup status --json | jq -e '[.restore.sources[] | select(.target | test("_default_")).state] == ["restored", "restored"]'
+}
+
+# Nothing would ever move it, so the holder would guard it as a last copy for ever.
+the_copy_of_a_deleted_claim_ends_with_its_node() {
+    remove_nodes || return
+    add_node 1 100m && add_node 2 100m && add_node 3 100m || return
+    put "$(claim 2 db)" one || return
+    start_nodes 1 2 3 || return
+    at 2 backup now || return
+    holder=$(holder_of 2) || return
+    rm -r "$(claim 2 db)" || return
+
+    at 1 remove n2 || return
+    says 'a former copy of n2' at "$holder" backup status
+}
+
 for name in nodes_start a_copy_needs_no_setting it_has_no_key_and_no_identity an_emptied_volume_keeps_its_copy \
-    only_the_source_writes the_newer_of_both_places_is_restored what_does_not_fit_is_named \
-    the_holder_stays_below_80_percent a_copy_gives_way_and_another_node_takes_over the_last_copy_of_a_dead_node_stays \
+    only_the_source_writes the_newer_of_both_places_is_restored a_slow_backup_holds_up_no_copy \
+    what_does_not_fit_is_named the_holder_stays_below_80_percent a_copy_gives_way_and_another_node_takes_over the_last_copy_of_a_dead_node_stays \
     one_command_moves_a_dead_nodes_data a_living_node_moves_with_its_last_write copies_can_be_turned_off \
-    an_unneeded_copy_ends_with_its_node a_namesake_gets_the_data_first; do
+    an_unneeded_copy_ends_with_its_node a_namesake_gets_the_data_first a_restore_takes_the_newer_copy \
+    the_copy_of_a_deleted_claim_ends_with_its_node; do
     step "${name//_/-}" "$name"
 done
 [ "$failed" = 0 ] || grep -H node-agent n?.log | grep -v authenticated | tail -n 20

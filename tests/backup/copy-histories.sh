@@ -83,14 +83,14 @@ moves_to_one_node() {
     within "$generous" misses 1 2 || return
     within "$generous" misses 3 2 || return
 
-    at "$commander" remove n2 --move-to "n$heir" &
+    at "$commander" remove n2 --move-to "n$heir" --yes &
     interrupt
     reboot "$commander" 1 3 || return
     wait $! || true
     interrupt
     reboot "$heir" 1 3 || return
     # The owner repeats the command only if the removal was not recorded.
-    grep -qs n2 "n$commander/var/lib/cluster-os/expelled" || at "$commander" remove n2 --move-to "n$heir" || return
+    grep -qs n2 "n$commander/var/lib/cluster-os/expelled" || at "$commander" remove n2 --move-to "n$heir" --yes || return
 
     within "$generous" test -e "$(claim "$heir" db)" || because "$(at "$heir" backup status)" || return
     is_sound "$(claim "$heir" db)" || return

@@ -262,9 +262,9 @@ pub(super) enum Command {
     /// Retire a node, whether it is running or dead.
     ///
     /// A server of k3s checks that etcd keeps its quorum, and drains the node if it answers. The server then deletes
-    /// the node from Kubernetes and etcd, and expels it. The command names the local volumes that are lost, and waits
-    /// up to ten minutes. The removal goes on if the command ends. In a cluster without k3s the node is only expelled.
-    /// An absent ephemeral node is forgotten instead, which needs no new key.
+    /// the node from Kubernetes and etcd, and expels it. Its data moves to another node, from its copy. The command
+    /// names what moves and what is lost, and asks. The removal goes on if the command ends. In a cluster without k3s
+    /// the node is only expelled. An absent ephemeral node is forgotten instead, which needs no new key.
     Remove(RemoveArgs),
     /// Expel a node that was stolen, lost or sold.
     ///
@@ -606,7 +606,7 @@ pub(super) struct RemoveArgs {
     /// Change the key even if most members are absent.
     #[arg(long, conflicts_with = "cancel")]
     pub force: bool,
-    /// Do not ask. Without a terminal, no local volume moves or is lost unless this is given.
+    /// Do not ask. Without a terminal, no data moves or is lost unless this is given.
     #[arg(long)]
     pub yes: bool,
     /// As JSON.

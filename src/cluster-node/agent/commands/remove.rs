@@ -197,7 +197,6 @@ impl<'a> Job<'a> {
             return Err(unchanged(format!("its data cannot be copied ({cause}); correct that, or switch it off")));
         }
 
-        let has_volumes = !volumes.is_empty();
         volumes.retain(|volume| !moved.as_ref().is_some_and(|moved| moved.covers(volume)));
         let last_copies = survey.last_copies();
         for name in &last_copies {
@@ -209,8 +208,9 @@ impl<'a> Job<'a> {
 
         moved.iter().flat_map(|moved| moved.lines("will move")).for_each(|line| info!("{line}"));
         volumes.iter().for_each(|volume| warn!("this local volume will be lost: {}", describe(volume)));
-        if (has_volumes || !last_copies.is_empty()) && !self.args.yes {
-            confirm(&self.question(!volumes.is_empty() || !last_copies.is_empty(), moved.as_ref()))?;
+        let loses_data = !volumes.is_empty() || !last_copies.is_empty();
+        if (loses_data || moved.is_some()) && !self.args.yes {
+            confirm(&self.question(loses_data, moved.as_ref()))?;
         }
 
         let Some(mut moved) = moved else {
