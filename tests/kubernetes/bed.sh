@@ -2,6 +2,7 @@
 #
 #   BED=NAME         at most 10 characters; beds with different names can run at once. The default is closbed
 #   BED_SERVERS=3    the first three nodes are servers, with etcd members and leader elections. The default is 1
+#   BED_AGENTS=4     the number of agents, in place of the default of `bed_up`
 #   BED_EXPECT=1     there is no agent, and the servers find each other by one node.yaml, as in the first guide
 #   BED_ADDONS=1     the servers deploy CoreDNS and Traefik
 #   BED_PARTS        the directory of the parts, see pack.sh
@@ -92,7 +93,7 @@ bed_up() {
         echo "unable to start the bed: BED_SERVERS is '$servers'; set it to a number from 1 to 7" >&2
         return 64
     fi
-    local agents=$((servers == 1 ? 2 : 1 - ${BED_EXPECT:-0}))
+    local agents=${BED_AGENTS:-$((servers == 1 ? 2 : 1 - ${BED_EXPECT:-0}))}
     nodes=${1:-$((servers + agents))}
 
     for k in $(seq "$nodes"); do
