@@ -283,7 +283,7 @@ impl<'a> Run<'a> {
 
         host_paths::learn(self.paths, self.config);
         let needs_etcd = !self.settings.is_copy() || sources::is_only_server(self.paths);
-        if let Some(etcd) = sources::etcd(self.paths).filter(|_| needs_etcd) {
+        if needs_etcd && let Some(etcd) = sources::etcd(self.paths) {
             let saved = self.save(&[&etcd], &[]);
             etcd.clear();
             saved?;

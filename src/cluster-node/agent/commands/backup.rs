@@ -114,7 +114,7 @@ fn now(paths: &Paths, config: &Config) -> base::Result<()> {
 
     match (settings, problem) {
         (Some(settings), problem) => {
-            if let Some(cause) = problem.filter(|_| state.holder.is_some()) {
+            if let (Some(cause), Some(_)) = (problem, &state.holder) {
                 warn!("unable to copy this node's data: {cause}; making the backup");
             }
             run::run(paths, config, &settings?, &lock_for_run(paths, Lock::take)?)
@@ -245,8 +245,8 @@ fn copy_rows(paths: &Paths, config: &Config) -> Vec<(&'static str, String)> {
 fn status(paths: &Paths, config: &Config, json: bool) -> Result<(), Failure> {
     host_paths::note_running(paths);
     let findings = [backup::findings(paths, Some(config)), copies::findings(paths, Some(config))].concat();
-    let (copy, holds) =
-        (copies::own(paths, config).and_then(|state| state.summary(clock::unix_time())), copies::held(paths));
+    let copy = copies::own(paths, config).and_then(|state| state.summary(clock::unix_time()));
+    let holds = copies::held(paths);
     let warnings = findings.iter().map(|finding| ("warning", finding.to_string()));
     let Ok(Some(settings)) = Settings::of(paths, config) else {
         if json {

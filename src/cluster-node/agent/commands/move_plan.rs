@@ -139,7 +139,7 @@ impl<'a> Survey<'a> {
         let newest = adoption::newest(&all).into_iter().map(|(_, volume)| volume.clone());
         let volumes = Vec::from_iter(newest.filter(|it| it.is_present || is_claimed(it)));
 
-        let Some(id) = id.filter(|_| !volumes.is_empty()) else {
+        let (Some(id), [_, ..]) = (id, volumes.as_slice()) else {
             if move_to.is_some() {
                 bail!("no node that answers has a copy of its data; start its holder, or leave out --move-to");
             }

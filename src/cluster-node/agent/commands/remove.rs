@@ -172,7 +172,8 @@ impl<'a> Job<'a> {
             Some(servers) => submit(servers, &Request::Cancel(self.ids.clone()), &[]).map(drop),
             None => Err(unchanged(Refusal::NotRecorded)),
         };
-        let (peers, leaver) = (Peers::read(self.paths)?, self.leaver(servers));
+        let peers = Peers::read(self.paths)?;
+        let leaver = self.leaver(servers);
         let survey = Survey::take(&peers, &leaver);
         if cancelled.is_err() && !self.is_expelled && !survey.is_fetched_first() {
             return cancelled;

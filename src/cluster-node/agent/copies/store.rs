@@ -38,8 +38,12 @@ pub(super) fn disk(paths: &Paths, directory: &str) -> Option<Disk> {
     let mut above = Path::new(directory).ancestors().filter_map(Path::to_str);
     let found =
         above.find_map(|point| health::disks::file_system(paths, point, false)).filter(|it| !it.is_read_only)?;
-    let (used_inodes, total_inodes) = (found.used_inodes, found.total_inodes);
-    Some(Disk { used_bytes: found.used_bytes, total_bytes: found.total_bytes, used_inodes, total_inodes })
+    Some(Disk {
+        used_bytes: found.used_bytes,
+        total_bytes: found.total_bytes,
+        used_inodes: found.used_inodes,
+        total_inodes: found.total_inodes,
+    })
 }
 
 /// Ends a deletion that was interrupted.

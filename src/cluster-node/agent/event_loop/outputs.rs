@@ -83,7 +83,8 @@ impl Agent<'_> {
         self.outputs.hosts_are_current = false;
         hosts::queue_clearing(self.paths);
 
-        let (local, roster) = (self.reconciler.local(), self.reconciler.roster());
+        let local = self.reconciler.local();
+        let roster = self.reconciler.roster();
         let mut document = Document::new(local, self.node.ula(), self.interface, &[], roster, &[]);
         Mode::word(self.link.mode()).clone_into(&mut document.own.mode);
         document.show_as_left(self.paths);
