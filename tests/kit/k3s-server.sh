@@ -22,11 +22,11 @@ list_k3s_at() {
     export CURL_HOME=$k3s_web BUILD_K3S_DOWNLOADS=http://$1/download no_proxy=${1%:*},$no_proxy
 }
 
-# `release_k3s VERSION` writes the files of that release.
+# `release_k3s VERSION [SETTING...]` writes the files of that release. The settings are those of `fake_k3s`.
 release_k3s() (
     mkdir -p "$k3s_web/download/$1" &&
         cd "$k3s_web/download/$1" || exit
-    fake_k3s k3s "version=$1" || exit
+    fake_k3s k3s "version=$1" "${@:2}" || exit
     for name in k3s-arm64 k3s-airgap-images-{amd64,arm64}.tar; do k3s_script "version=$1 # $name" >"$name"; done
     sha256sum k3s-airgap-images-amd64.tar k3s >sha256sum-amd64.txt &&
         sha256sum k3s-airgap-images-arm64.tar k3s-arm64 >sha256sum-arm64.txt

@@ -2,41 +2,47 @@
 # gets the `kubelet-arg` of config.yaml, and runs the pods in /opt/parts/pods. It needs machines.sh.
 # shellcheck shell=bash disable=SC2154
 
-# `kubelet_images <POD` writes the disk with the parts of Kubernetes and this pod, and the image, whose k3s starts them.
-kubelet_images() {
-    local parts files=$run/files
+# `lay_kubelet DIR PLACE` fills DIR with kubelet, containerd and their settings, for a machine that has them in PLACE.
+lay_kubelet() {
+    local parts files=$1
     mkdir -p "$files"/{bin,net,pods} || return
-    cat >"$files/pods/first.yaml" || return
     parts=$("$repo/tests/kubernetes/pack.sh") || return
     cp -R "$parts"/{cni,lib,images} "$files" || return
     cp "$parts"/bin/{containerd*,ctr,kubelet,runc} "$files/bin" || return
 
-    cat >"$files/containerd.toml" <<'END'
+    cat >"$files/containerd.toml" <<END
 version = 3
 root = "/var/lib/rancher/k3s/agent/containerd"
 state = "/run/k3s/containerd"
 grpc.address = "/run/k3s/containerd/containerd.sock"
 plugins.'io.containerd.cri.v1.images'.pinned_images.sandbox = "bed.invalid/pause:1"
-plugins.'io.containerd.cri.v1.runtime'.cni = { bin_dirs = ["/opt/parts/cni"], conf_dir = "/opt/parts/net" }
+plugins.'io.containerd.cri.v1.runtime'.cni = { bin_dirs = ["$2/cni"], conf_dir = "$2/net" }
 END
 
     cat >"$files/net/10-pods.conflist" <<'END'
 {"name": "cbr0", "cniVersion": "1.0.0", "plugins": [
- {"type": "bridge", "bridge": "cni0", "isDefaultGateway": true, "ipam": {"type": "host-local", "subnet": "10.42.0.0/24"}},
+ {"type": "bridge", "bridge": "cni0", "isDefaultGateway": true, "ipam": {"type": "host-local", "subnet": "10.44.0.0/24"}},
  {"type": "bandwidth", "capabilities": {"bandwidth": true}}]}
 END
 
-    cat >"$files/kubelet.yaml" <<'END'
+    cat >"$files/kubelet.yaml" <<END
 apiVersion: kubelet.config.k8s.io/v1beta1
 kind: KubeletConfiguration
 containerRuntimeEndpoint: unix:///run/k3s/containerd/containerd.sock
-staticPodPath: /opt/parts/pods
+staticPodPath: $2/pods
 enableServer: false
 authentication: {webhook: {enabled: false}}
 authorization: {mode: AlwaysAllow}
 resolvConf: ""
 runtimeRequestTimeout: 10m
 END
+}
+
+# `kubelet_images <POD` writes the disk with the parts of Kubernetes and this pod, and the image, whose k3s starts them.
+kubelet_images() {
+    local files=$run/files
+    lay_kubelet "$files" /opt/parts || return
+    cat >"$files/pods/first.yaml" || return
 
     # node-agent knows the shims of k3s by their directory. The image of the pod comes from the partition config.
     # shellcheck disable=SC2016 # the machine's shell expands it

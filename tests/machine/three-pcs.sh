@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
 # Follows the first guide as a new owner would, with three PCs in QEMU that have a USB stick and a used disk each. The test
 # reaches them only by SSH, their power buttons and their screens. Their router stands for k3s's releases, the time server,
-# ntfy and the place of the backups, and a script stands for k3s. The scenario first-app of tests/kubernetes runs the app.
-# The second PC has a UEFI whose boot order has only its disk, and the others a BIOS that prefers the stick.
-# The test also turns on the template's alerts and backups, which the guide leaves for later.
+# ntfy and the place of the backups. pc-kubernetes.sh says what stands for k3s. The scenario first-app of tests/kubernetes
+# runs the guide's app. The second PC has a UEFI whose boot order has only its disk, and the others a BIOS that prefers
+# the stick. Only after a PC has died does the test turn on the template's alerts and backups.
 #
 #   LAB_BIN=DIR tests/machine/three-pcs.sh
 #
@@ -19,6 +19,10 @@ APPLIANCE_KERNEL=linux-image-amd64
 . "$repo/tests/machine/time.sh"
 # shellcheck source=tests/kit/k3s-server.sh
 . "$repo/tests/kit/k3s-server.sh"
+# shellcheck source=tests/machine/pc-kubernetes.sh
+. "$repo/tests/machine/pc-kubernetes.sh"
+# shellcheck source=tests/machine/pull-a-plug.sh
+. "$repo/tests/machine/pull-a-plug.sh"
 # shellcheck source=tests/kit/page.sh
 . "$repo/tests/kit/page.sh"
 unset APPLIANCE_KEY APPLIANCE_IMAGE
@@ -41,6 +45,7 @@ gets_the_image() {
     mkdir -p "$home/.ssh" "$run/bin" || return
     serve_k3s "$run/k3s-web" || return
     list_k3s_at 10.99.0.254:8001 || return
+    release_k3s v1.36.2+k3s1 "$k3s_that_fetches_its_parts" || return
     stable_is v1.36.2+k3s1 || return
     "$repo/images/release-disks" "$home/target/disks"
 }
@@ -87,10 +92,7 @@ edits_the_file() {
     sed -E 's/ *#.*//; s/ +$//; /^$/d' "$run/edited" |
         diff - <(sed -n '/```yaml/,/```$/{/```/d; s/^   //p}' "$page") || return
 
-    password=$(openssl rand -base64 24) || return
-    sed -i -E 's/^#(alerts|  url|backup|  to|  password):/\1:/' "$run/edited" || return
-    sed "s|PASTE-THE-CLUSTER-KEY|$key|; s|PASTE-YOUR-SSH-KEY|$ssh_key|; s|YOUR PASSWORD|$password|; /AWS_ACCESS/d
-        s|https://YOUR-SERVER/YOUR-TOPIC|http://10.99.0.254:8080/a-topic|; s|s3:https://YOUR-SERVER/YOUR-BUCKET|rest:http://10.99.0.254:8000|" "$run/edited" >"$run/node.yaml"
+    sed "s|PASTE-THE-CLUSTER-KEY|$key|; s|PASTE-YOUR-SSH-KEY|$ssh_key|" "$run/edited" >"$run/node.yaml" || return
     for k in 1 2 3; do
         mcopy -D o -i "$run/stick$k@@513M" "$run/node.yaml" ::node.yaml || return
     done
@@ -104,6 +106,15 @@ start_router() {
     as_router python3 -m http.server --directory "$k3s_web" 8001 &
     as_router restic-rest-server --no-auth --path "$run/backups" &
 } >"$run/router.log" 2>&1
+
+start_kubernetes() {
+    fetch_postgresql || return
+    mkdir "$pc_files" || return
+    cp -al "$postgresql" "$pc_files" || return
+    rm -r "$pc_files/postgresql/include" || return
+    start_control_plane || return
+    offer_parts "$k3s_web"
+}
 
 # `switch_on K [stick [ARGUMENT...]]` powers PC K on. The arguments go to QEMU.
 switch_on() {
@@ -188,12 +199,12 @@ boots_from_the_disks() {
     done
 }
 
-has_three_nodes() { attempt in_lan && [ "$(grep -c ' healthy ' <<<"$printed")" = 3 ]; }
+lists_three() { attempt in_lan && [ "$(grep -c " $1 " <<<"$printed")" = 3 ]; }
 are_healthy() {
     read_guide three-pcs 'Check the cluster' || return
     take 'node-agent nodes' || return
     typed=${typed//192.168.1.32/10.99.0.1} || return
-    within "$generous" slowly has_three_nodes
+    within "$generous" slowly lists_three healthy
 }
 # All servers of one cluster have the certificate authority of its founder.
 run_one_k3s() {
@@ -207,18 +218,9 @@ run_one_k3s() {
     [ "$(sort -u "$run/authorities" | wc -l)" = 1 ] || because "the founders are: $(<"$run/authorities")" || return
     not_run 'node-agent status' 'all is well' || return
     take 'kubectl get nodes' || return
+    typed=${typed//192.168.1.32/10.99.0.1} || return
+    within "$generous" slowly lists_three Ready || return
     nothing_remains
-}
-alerts() { on_pc 2 node-agent alerts test && grep -i test "$run/alerts"; }
-# Plain restic must find what the three settings have saved.
-back_up() {
-    local k
-    for k in 1 2 3; do
-        on_pc "$k" 'timeout 300 node-agent backup now && node-agent backup list' | grep 'complete.*etcd' || return
-        RESTIC_PASSWORD=$password restic --no-cache --repo "$run/backups/$(on_pc "$k" hostname)" dump latest \
-            --path /var/lib/cluster-os/backup/settings /var/lib/cluster-os/backup/settings/node.yaml |
-            grep -qF "$key" || return
-    done
 }
 # The key `install` stays in the file, and must do nothing on the disk.
 stay_installed() {
@@ -226,6 +228,29 @@ stay_installed() {
     for k in 1 2 3; do
         has "$(on_pc "$k" initctl status self-install)" skipped || return
         on_pc "$k" node-agent status --check || return
+    done
+}
+
+# The owner turns on the template's alerts and backups on the PCs that are left.
+turns_on_alerts_and_backups() {
+    local k
+    password=$(openssl rand -base64 24) || return
+    for k in 1 3; do
+        on_pc "$k" applianced config read node.yaml | sed -E "s/^#(alerts|  url|backup|  to|  password):/\\1:/
+            s|YOUR PASSWORD|$password|; s|https://YOUR-SERVER/YOUR-TOPIC|http://10.99.0.254:8080/a-topic|
+            s|s3:https://YOUR-SERVER/YOUR-BUCKET|rest:http://10.99.0.254:8000|" >"$run/node.yaml" || return
+        on_pc "$k" node-agent config apply - <"$run/node.yaml" || return
+    done
+}
+alerts() { on_pc 3 node-agent alerts test && grep -i test "$run/alerts"; }
+# Plain restic must find what the three settings have saved.
+back_up() {
+    local k
+    for k in 1 3; do
+        on_pc "$k" 'timeout 600 node-agent backup now && node-agent backup list' | grep 'complete.*etcd' || return
+        RESTIC_PASSWORD=$password restic --no-cache --repo "$run/backups/$(name_of "$k")" dump latest \
+            --path /var/lib/cluster-os/backup/settings /var/lib/cluster-os/backup/settings/node.yaml |
+            grep -F "$password" || return
     done
 }
 
@@ -237,11 +262,21 @@ step one-file edits_the_file
 step the-router start_router
 step a-mistake-erases-nothing a_mistake_erases_nothing
 step the-surviving-disk-is-kept the_surviving_disk_is_kept
+step kubernetes-waits start_kubernetes
 step the-pcs-install-themselves installs
 step the-pcs-boot-from-their-disks boots_from_the_disks
 step three-healthy-nodes are_healthy
 step one-cluster-of-k3s run_one_k3s
+step the-pcs-stay-installed stay_installed
+step copies-appear copies_appear
+step the-screens-show-the-age screens_show_the_age
+step a-database-runs database_runs
+step a-pc-returns a_pc_returns
+step the-database-is-copied database_is_copied
+step the-last-copy-is-guarded last_copy_is_guarded
+step one-command-brings-it-back one_command_brings_it_back
+step alerts-and-backups turns_on_alerts_and_backups
 step an-alert-arrives alerts
 step the-backups-are-there back_up
-step the-pcs-stay-installed stay_installed
+step a-living-pc-loses-no-row a_living_pc_loses_no_row
 summary
