@@ -14,7 +14,7 @@ use zeroize::Zeroizing;
 
 use cluster::reconciler::{Event, socket};
 use cluster::{Member, membership};
-use mesh::record::{COMMIT_TAG, FIRST_TAG, SOFTWARE_TAG, TAGS, Tags};
+use mesh::record::{COMMIT_TAG, FIRST_TAG, SOFTWARE_TAG, TAGS, Tags, announced};
 use node::rpc::{Client, Error};
 use node::state::serf_config::Gossip;
 use node::{Paths, runtime, supervisor};
@@ -280,6 +280,11 @@ pub async fn join(own: Own, targets: Vec<String>, out: Sender<Event>) {
         }
         Err(_) => {}
     }
+}
+
+/// Whether the member runs 0.4, which knows neither thefts nor copies.
+pub(super) fn is_of_last_release(member: &Member) -> bool {
+    announced(&member.tags, SOFTWARE_TAG).is_some_and(|version| version.starts_with("0.4."))
 }
 
 /// Reads the members once, and blocks meanwhile. `None` if gossip does not answer.

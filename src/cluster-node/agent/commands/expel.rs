@@ -10,7 +10,7 @@ use serde::Serialize;
 
 use super::keys::key_change::{self, INVITE_HINT, KeyChange};
 use super::move_plan;
-use crate::gossip_client::members;
+use crate::gossip_client::{is_of_last_release, members};
 use crate::removal::census;
 use crate::removal::client::{Server, Servers};
 use base::text::printable;
@@ -22,7 +22,6 @@ use k3s_policy::removal::messages::{Answer, Request};
 use k3s_policy::removal::quorum::{EtcdMember, Shortfall};
 use mesh::NodeId;
 use mesh::keyring::Fingerprint;
-use mesh::record::{self, SOFTWARE_TAG};
 use mesh::thefts::Theft;
 use network::firewall;
 use node::state::thefts;
@@ -253,9 +252,8 @@ fn warn_of_backups(host: &Host) {
 
 /// Names the remaining nodes whose version knows no thefts.
 fn warn_of_last_release(members: &[Member], remaining: &[NodeProgress]) {
-    let is_older =
-        |member: &&Member| record::announced(&member.tags, SOFTWARE_TAG).is_some_and(|it| it.starts_with("0.4."));
-    let older = members.iter().filter(is_older).filter(|member| remaining.iter().any(|node| node.name == member.name));
+    let remains = |member: &&Member| remaining.iter().any(|node| node.name == member.name);
+    let older = members.iter().filter(|member| is_of_last_release(member)).filter(remains);
     let names = Vec::from_iter(older.map(|member| member.name.as_str()));
     if !names.is_empty() {
         warn!(

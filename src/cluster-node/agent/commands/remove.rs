@@ -12,7 +12,7 @@ use super::arguments::RemoveArgs;
 use super::keys::key_change::{self, INVITE_HINT};
 use super::move_plan::{Leaver, Move, Survey};
 use crate::copies::peers::Peers;
-use crate::gossip_client::members;
+use crate::gossip_client::{is_of_last_release, members};
 use crate::membership::control;
 use crate::removal::census;
 use crate::removal::client::Servers;
@@ -251,7 +251,10 @@ impl<'a> Job<'a> {
         };
 
         if needs_last_copy {
-            let hint = |cause| format!("{cause}; the move of a running node's data needs a server of 0.5.0 or later");
+            let hint = |cause| match members(self.paths).unwrap_or_default().iter().any(is_of_last_release) {
+                true => format!("{cause}; the move of a running node's data needs a server of 0.5.0 or later").into(),
+                false => cause,
+            };
             submit(servers, &Request::Move(ids.clone()), ids).map_err(hint)?;
         } else {
             submit(servers, &Request::Remove(ids.clone()), ids)?;
