@@ -11,16 +11,11 @@
 # The seconds of an undisturbed move, within which the power fails.
 move_seconds=15
 
-has_postgres() { on "$1" pidof postgres >/dev/null 2>&1; }
+# Prints the nodes that run the database, by the cgroups of its processes. A command in a node that is just starting
+# would see the processes of the host.
+writers() { pgrep -x postgres | xargs -I {} grep -shoE "${LAB_BRIDGE}n[0-9]" /proc/{}/cgroup | sort -u | xargs; }
 
-# `watch_writers SOURCE HEIR` notes if the source runs the database after the heir has begun to.
-watch_writers() {
-    while sleep 0.3; do
-        if has_postgres "$2" && has_postgres "$1"; then
-            echo "node$1 and node$2" >>"$checks/two-writers"
-        fi
-    done
-}
+watch_writers() { while sleep 0.3; do writers || true; done >"$checks/writers"; }
 
 power_cycle() { bed_kill "$1" && lab start "$1"; }
 
@@ -33,7 +28,8 @@ begin_move() {
 has_arrived_on() {
     eventually "$very_generous" runs_on "node$1" || because "$(on 1 node-agent status; on "$1" node-agent status)" || return
     eventually "$generous" has_rows_until "$(last_committed)" || return
-    [ ! -e "$checks/two-writers" ] || because "$(<"$checks/two-writers") run the database" || return
+    eventually "$generous" grep -qx "${LAB_BRIDGE}n$1" "$checks/writers" || return
+    ! grep ' ' "$checks/writers" || because 'two nodes have run the database' || return
     claims | diff "$checks/claims" -
 }
 
@@ -41,7 +37,7 @@ has_arrived_on() {
 move() {
     local watcher
     write_rows || return
-    watch_writers "$1" "$2" &
+    watch_writers &
     watcher=$!
     "${@:3}" "$1" "$2" && has_arrived_on "$2"
     local status=$?
@@ -72,7 +68,7 @@ k3s_dies() {
 
     begin_move "$1" "$2" || return
     eventually "$very_generous" status_says 'nothing stops its pods' || because "$(on 1 node-agent status)" || return
-    has_postgres "$1" || because 'the pod has ended by itself' || return
+    [ "$(writers)" = "${LAB_BRIDGE}n$1" ] || because 'the pod has ended by itself' || return
     on "$1" initctl stop k3s-pods --wait=300 || return
     on "$1" cat "$log" >"$checks/committed"
 }
