@@ -38,10 +38,12 @@ fn only_a_probe_that_can_write_times_out() {
 /// Prints 10,000 lines, which is more than the pipes and logd's queue hold.
 const BURST: &str = "seq -f 'line %094.0f' 10000";
 
-/// Reads nothing for four seconds, and then everything. Returns the number of lines of a [`BURST`].
+/// Reads nothing for five seconds, and then everything. Returns the number of lines of a [`BURST`].
+///
+/// The pause ends between two probes. One that runs right after it would rightly fail, since the burst is not over.
 fn pause_and_count(mut output: PipeReader) -> JoinHandle<usize> {
     std::thread::spawn(move || {
-        std::thread::sleep(Duration::from_secs(4));
+        std::thread::sleep(Duration::from_secs(5));
         let mut shown = String::new();
         output.read_to_string(&mut shown).expect("read");
         shown.matches(" | line 0").count()
