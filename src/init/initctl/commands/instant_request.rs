@@ -32,19 +32,20 @@ pub(crate) fn parse_signal(text: &str) -> Result<Signal, String> {
 /// Makes PID 1 send `signal` to the main process of each unit. Returns the exit code.
 pub(crate) fn kill(typed: &[String], signal: Signal, target: &Target) -> Result<u8, Error> {
     let document = Document::open(target)?;
-    let mut status = current(&document)?;
+    let before = current(&document)?;
+    let names = resolve_names(typed, &before)?;
+    let message = |name: &String| Ok(Message::Kill { unit: unit_id(name, &before)?, signal });
+    let messages = names.iter().map(message).collect::<Result<Vec<_>, Error>>()?;
+    let what = |name: &str| format!("send {} to {name}", signal::name(signal));
+
+    let requests = |status: &Status, name: &str| status.units.iter().find(|it| it.name == name).map(|it| it.requests);
+    let are_read = |now: &Status| names.iter().rev().all(|name| requests(now, name) > requests(&before, name));
+    let Some(after) = ask(&document, &before, &messages, &what(&typed.join(", ")), are_read)? else { return Ok(OK) };
+
     let mut code = OK;
-
-    for name in resolve_names(typed, &status)? {
-        let what = format!("send {} to {name}", signal::name(signal));
-        let unit = |status: &Status| status.units.iter().find(|unit| unit.name == name).cloned().unwrap_or_default();
-        let requests = unit(&status).requests;
-        let message = Message::Kill { unit: unit_id(&name, &status)?, signal };
-
-        let Some(after) = ask(&document, &status, message, &what, |now| unit(now).requests > requests)? else { break };
-        status = after;
-        if let Some(refusal) = unit(&status).refusal {
-            error!("unable to {what}: {}", printable(&refusal));
+    for unit in names.iter().filter_map(|name| after.units.iter().find(|unit| unit.name == *name)) {
+        if let Some(refusal) = &unit.refusal {
+            error!("unable to {}: {}", what(&unit.name), printable(refusal));
             code = FAILURE;
         }
     }
@@ -59,25 +60,27 @@ pub(crate) fn shut_down_with(status: u8, target: &Target) -> Result<u8, Error> {
     let before = current(&document)?;
 
     let is_taken = |now: &Status| now.goal.is_some() && now.requests.taken > before.requests.taken;
-    ask(&document, &before, Message::Shutdown { status }, &what, is_taken).map(|_| OK)
+    ask(&document, &before, &[Message::Shutdown { status }], &what, is_taken).map(|_| OK)
 }
 
 fn current(document: &Document) -> Result<Status, Error> {
     Ok(document.current().map_err(|error| error.with_hint("nothing was asked"))?.status)
 }
 
-/// Sends `message`, the request to do `what`, and returns the first status for which `is_read` holds. `None` if PID 1
+/// Sends `messages`, the requests to do `what`, and returns the first status for which `is_read` holds. `None` if PID 1
 /// has exited before it wrote one.
 fn ask(
     document: &Document,
     before: &Status,
-    message: Message,
+    messages: &[Message],
     what: &str,
     is_read: impl Fn(&Status) -> bool,
 ) -> Result<Option<Status>, Error> {
     let unable = |code, cause: &str| Error::new(code, format!("unable to {what}: {cause}"));
     let pid = document.request_pid(SIGNAL, "for anything").map_err(|error| error.with_hint("nothing was asked"))?;
-    queue_request(document, pid, number(message, before.generation))?;
+    for message in messages {
+        queue_request(document, pid, number(*message, before.generation))?;
+    }
 
     let end = Instant::now() + RESPONSE_TIMEOUT;
     while let Some(left) = end.checked_duration_since(Instant::now()) {
@@ -88,7 +91,10 @@ fn ask(
         if is_read(&now) {
             return Ok(Some(now));
         }
-        if now.requests.refused > before.requests.refused {
+        // The refusal of a unit counts for the node too, so this one has to wait for all answers.
+        let answers = |status: &Status| status.requests.taken.saturating_add(status.requests.refused);
+        let are_answered = answers(&now).saturating_sub(answers(before)) >= messages.len() as u64;
+        if are_answered && now.requests.refused > before.requests.refused {
             if now.generation != before.generation {
                 return Err(unable(FAILURE, "the unit table was replaced meanwhile; ask again"));
             }
