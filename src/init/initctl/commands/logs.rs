@@ -1,7 +1,11 @@
 //! `initctl logs`: prints the lines of units from their log files.
 
-use std::collections::VecDeque;
+use std::borrow::Cow;
+use std::cmp::Reverse;
+use std::collections::{BinaryHeap, VecDeque};
 use std::io::{self, IsTerminal};
+use std::iter::repeat_n;
+use std::ops::RangeInclusive;
 use std::os::fd::{AsFd, AsRawFd};
 use std::time::SystemTime;
 
@@ -15,7 +19,7 @@ use crate::display::systemd::{self, strip_service_suffix};
 use crate::exit_code::{Error, FAILURE, OK};
 use crate::output::{print, stdout_pipe};
 use crate::readers::directory_watch::Watch;
-use crate::readers::log_reader::{Entry, LogFiles, LogReader, TimeRange, files, names};
+use crate::readers::log_reader::{ALL_TIMES, Entry, LogFiles, LogReader, Stamp, TimeRange, files, names};
 use crate::readers::status_document::{Document, hint};
 use crate::target::Target;
 use crate::terminal::Terminal;
@@ -92,6 +96,12 @@ struct Printer {
     /// With `--follow`: a pidfd of the process of `--pid`, until that process exits.
     pidfd: Option<Pidfd>,
     log_readers: Vec<LogReader>,
+    /// The time of the next line of each reader that has one, with its index.
+    heads: BinaryHeap<Reverse<(Stamp, usize)>>,
+    /// The indices of the other readers, except those that have ended.
+    waiting: Vec<usize>,
+    /// The length of the longest name of a reader.
+    name_width: usize,
     /// The output is a terminal, so control characters are escaped.
     escape_controls: bool,
     /// The colours of the lines are kept.
@@ -115,6 +125,9 @@ impl Printer {
             directory_missing: false,
             pidfd: None,
             log_readers: Vec::new(),
+            heads: BinaryHeap::new(),
+            waiting: Vec::new(),
+            name_width: 0,
             escape_controls,
             coloured,
             has_printed: false,
@@ -133,8 +146,8 @@ impl Printer {
             *name = resolve_name(name, &known, &printer.options.target).unwrap_or_else(|| name.clone());
         }
 
-        let all = if printer.options.names.is_empty() { &known } else { &printer.options.names };
-        for name in all {
+        let all = if printer.options.names.is_empty() { &known } else { &printer.options.names }.clone();
+        for name in &all {
             let mut log_reader = LogReader::open(&printer.files, name).map_err(|cause| printer.unable(&cause))?;
             if log_reader.is_empty() && printer.options.names.is_empty() {
                 // The file in the directory is not a log.
@@ -165,10 +178,16 @@ impl Printer {
                 }
             }
 
-            printer.log_readers.push(log_reader);
+            printer.add(log_reader);
         }
 
         Ok(printer)
+    }
+
+    fn add(&mut self, log_reader: LogReader) {
+        self.name_width = self.name_width.max(log_reader.name.len());
+        self.waiting.push(self.log_readers.len());
+        self.log_readers.push(log_reader);
     }
 
     /// Watches the log directory for changes of its files, and for its own removal.
@@ -181,15 +200,15 @@ impl Printer {
     fn run(&mut self) -> Result<(), Error> {
         // Each reader keeps its last `count` lines. The oldest of all those are skipped, so that `count` remain.
         let mut skip = 0;
-        if self.options.range == TimeRange::default() {
+        if self.options.range != TimeRange::default() {
+            self.print_range()?;
+        } else if self.options.count != u64::MAX {
             let mut left = 0;
             for index in 0..self.log_readers.len() {
                 let count = self.options.count;
                 left += self.with_reader(index, |log_reader| log_reader.keep_last(count))?;
             }
             skip = left.saturating_sub(self.options.count);
-        } else {
-            self.print_range()?;
         }
 
         loop {
@@ -201,14 +220,14 @@ impl Printer {
         }
 
         // An incomplete last line is printed as it is: this process exits before the rest is written.
-        let range = self.options.range;
+        let times = self.options.range.stamps();
         let ends: Vec<(usize, Entry)> = self
             .log_readers
             .iter_mut()
             .enumerate()
-            .filter_map(|(index, log_reader)| Some((index, log_reader.take_partial()?)))
+            .filter_map(|(index, log_reader)| Some((index, log_reader.take_partial(&times)?)))
             .collect();
-        for (index, entry) in ends.into_iter().filter(|(_, entry)| range.contains(&entry.time)) {
+        for (index, entry) in ends {
             self.print_line(index, &entry)?;
         }
 
@@ -220,14 +239,11 @@ impl Printer {
 
     /// Prints the last lines within the time range.
     fn print_range(&mut self) -> Result<(), Error> {
-        let range = self.options.range;
+        let times = self.options.range.stamps();
         let max_lines = usize::try_from(self.options.count).unwrap_or(usize::MAX);
 
         let mut lines = VecDeque::new();
-        while let Some((index, entry)) = self.next()? {
-            if !range.contains(&entry.time) {
-                continue;
-            }
+        while let Some((index, entry)) = self.next(&times)? {
             if max_lines == usize::MAX {
                 self.print_line(index, &entry)?;
                 continue;
@@ -259,7 +275,7 @@ impl Printer {
         }
 
         if starts.len() > 1 {
-            all.sort_by(|(_, left), (_, right)| left.time.cmp(&right.time));
+            all.sort_by_key(|(_, entry)| entry.time);
         }
 
         let skip = all.len().saturating_sub(usize::try_from(count).unwrap_or(usize::MAX));
@@ -271,7 +287,7 @@ impl Printer {
 
     /// Prints all complete lines in order of time, without the first `skip`.
     fn drain(&mut self, skip: &mut u64) -> Result<(), Error> {
-        while let Some((index, entry)) = self.next()? {
+        while let Some((index, entry)) = self.next(&ALL_TIMES)? {
             if *skip > 0 {
                 *skip -= 1;
                 continue;
@@ -281,19 +297,20 @@ impl Printer {
         self.flush()
     }
 
-    /// Takes the next complete line in order of time. Returns it with the index of its reader.
-    fn next(&mut self) -> Result<Option<(usize, Entry)>, Error> {
-        let mut first: Option<(Vec<u8>, usize)> = None;
-        for index in 0..self.log_readers.len() {
-            let time = self.with_reader(index, |log_reader| Ok(log_reader.peek()?.map(|entry| entry.time.clone())))?;
-            if let Some(time) = time
-                && first.as_ref().is_none_or(|(earliest, _)| time < *earliest)
-            {
-                first = Some((time, index));
+    /// Takes the next complete line of these `times`, in order of time. Returns it with the index of its reader.
+    fn next(&mut self, times: &RangeInclusive<Stamp>) -> Result<Option<(usize, Entry)>, Error> {
+        let mut idle = Vec::new();
+        while let Some(index) = self.waiting.pop() {
+            match self.with_reader(index, |log_reader| Ok(log_reader.peek_within(times)?.map(|entry| entry.time)))? {
+                Some(time) => self.heads.push(Reverse((time, index))),
+                None if self.options.follow => idle.push(index),
+                None => {}
             }
         }
+        self.waiting.append(&mut idle);
 
-        let Some((_, index)) = first else { return Ok(None) };
+        let Some(Reverse((_, index))) = self.heads.pop() else { return Ok(None) };
+        self.waiting.push(index);
         let entry = self.log_readers.get_mut(index).and_then(LogReader::take);
         Ok(entry.map(|entry| (index, entry)))
     }
@@ -304,10 +321,11 @@ impl Printer {
         let cat = self.options.journal.is_some_and(|journal| journal.cat);
 
         if self.options.names.len() != 1 && !cat {
-            let width = self.log_readers.iter().map(|log_reader| log_reader.name.len()).max().unwrap_or(0);
             let name = self.log_readers.get(index).map_or("", |log_reader| &log_reader.name);
-            let name = if self.escape_controls { printable(name) } else { name.to_owned() };
-            self.buffer.extend_from_slice(format!("{name:width$} | ").as_bytes());
+            let name = if self.escape_controls { Cow::from(printable(name)) } else { Cow::from(name) };
+            self.buffer.extend_from_slice(name.as_bytes());
+            self.buffer.extend(repeat_n(b' ', self.name_width.saturating_sub(name.chars().count())));
+            self.buffer.extend_from_slice(b" | ");
         }
 
         let text = entry.text.strip_suffix(b"\n").unwrap_or(&entry.text);
@@ -324,7 +342,7 @@ impl Printer {
     }
 
     fn flush(&mut self) -> Result<(), Error> {
-        print(std::mem::take(&mut self.buffer))
+        print(self.buffer.drain(..))
     }
 
     /// Waits until a log file changes or PID 1 exits. Returns whether there may be more lines.
@@ -388,7 +406,7 @@ impl Printer {
                 if self.log_readers.iter().all(|log_reader| log_reader.name != name) {
                     let log_reader = LogReader::open(&self.files, &name).map_err(|cause| self.unable(&cause))?;
                     if !log_reader.is_empty() {
-                        self.log_readers.push(log_reader);
+                        self.add(log_reader);
                     }
                 }
             }

@@ -4,6 +4,7 @@
 use std::collections::VecDeque;
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom};
+use std::ops::RangeInclusive;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::PathBuf;
 
@@ -18,6 +19,8 @@ use units::logs::start_index::{self, HEAD_BYTES, INDEX_FILE, Start, head};
 
 /// The bytes read at once when lines are counted from the end.
 const CHUNK_BYTES: usize = 64 * 1024;
+
+pub(crate) const ALL_TIMES: RangeInclusive<Stamp> = [0; _]..=[u8::MAX; _];
 
 /// The log files of one node.
 #[derive(Clone, Debug)]
@@ -38,8 +41,11 @@ pub(crate) struct LogReader {
     /// The next whole line, if it was read and not taken yet.
     next: Option<Entry>,
     /// The most recent timestamp. Lines without a timestamp inherit it.
-    time: Vec<u8>,
+    time: Stamp,
 }
+
+/// A timestamp as the log files have it. It is all zeros before the first line that has one.
+pub(crate) type Stamp = [u8; TIMESTAMP_PREFIX_BYTES - 1];
 
 /// An open log file, and how much of it is to be read.
 struct OpenFile {
@@ -52,7 +58,7 @@ struct OpenFile {
 /// A line of a file, with its newline if it had one.
 pub(crate) struct Entry {
     pub text: Vec<u8>,
-    pub time: Vec<u8>,
+    pub time: Stamp,
 }
 
 impl LogReader {
@@ -64,7 +70,7 @@ impl LogReader {
             files: VecDeque::new(),
             partial: Vec::new(),
             next: None,
-            time: Vec::new(),
+            time: Stamp::default(),
         };
         log_reader.refresh()?;
         Ok(log_reader)
@@ -214,17 +220,22 @@ impl LogReader {
 
     /// Returns the next whole line without consuming it; `None` if there is none yet.
     pub fn peek(&mut self) -> io::Result<Option<&Entry>> {
+        self.peek_within(&ALL_TIMES)
+    }
+
+    /// Like [`LogReader::peek`], but skips the lines of other `times`. It has to read them: a clock may step back.
+    pub fn peek_within(&mut self, times: &RangeInclusive<Stamp>) -> io::Result<Option<&Entry>> {
         while self.next.is_none() {
             let more = self.files.len() > 1;
             let Some(open) = self.files.front_mut() else { break };
             let read = (&mut open.file).take(open.left.unwrap_or(u64::MAX)).read_until(b'\n', &mut self.partial)?;
             open.left = open.left.map(|left| left.saturating_sub(read as u64));
             if self.partial.ends_with(b"\n") {
-                self.next = self.take_partial();
+                self.next = self.take_partial(times);
             } else if more {
                 // An older file that ends within a line does not grow any more, so the rest counts as a line.
                 self.files.pop_front();
-                self.next = self.take_partial();
+                self.next = self.take_partial(times);
             } else {
                 break;
             }
@@ -237,19 +248,18 @@ impl LogReader {
         self.next.take()
     }
 
-    /// Takes the beginning of a line that has no newline yet, as if it were whole.
-    pub fn take_partial(&mut self) -> Option<Entry> {
-        let text = std::mem::take(&mut self.partial);
-        if text.is_empty() {
+    /// Takes the beginning of a line that has no newline yet, as if it were whole. One of other `times` is dropped.
+    pub fn take_partial(&mut self, times: &RangeInclusive<Stamp>) -> Option<Entry> {
+        if let Some([time @ .., b' ']) = self.partial.first_chunk::<TIMESTAMP_PREFIX_BYTES>()
+            && matches!(time, [b'0'..=b'9', .., b'Z'])
+        {
+            self.time = *time;
+        }
+        if self.partial.is_empty() || !times.contains(&self.time) {
+            self.partial.clear();
             return None;
         }
-        if let Some((time, [b' ', ..])) = text.split_at_checked(TIMESTAMP_PREFIX_BYTES - 1)
-            && time.first().is_some_and(u8::is_ascii_digit)
-            && time.last() == Some(&b'Z')
-        {
-            self.time = time.to_vec();
-        }
-        Some(Entry { text, time: self.time.clone() })
+        Some(Entry { text: std::mem::take(&mut self.partial), time: self.time })
     }
 }
 
@@ -339,9 +349,11 @@ fn read_tail(target: &Target, unit: &str, count: u64, range: TimeRange) -> io::R
     log_reader.stop_at_current_end()?;
     log_reader.keep_last(count)?;
     let mut lines = Vec::new();
-    while log_reader.peek()?.is_some() {
+    let times = range.stamps();
+    while log_reader.peek_within(&times)?.is_some()
+        && let Some(entry) = log_reader.take()
+    {
         let mut line = Vec::new();
-        let Some(entry) = log_reader.take().filter(|entry| range.contains(&entry.time)) else { continue };
         escape(entry.text.trim_ascii_end(), &mut line);
         lines.push(String::from_utf8_lossy(&line).into_owned());
     }
@@ -356,10 +368,10 @@ pub(crate) struct TimeRange {
 }
 
 impl TimeRange {
-    /// Whether `time`, in the format of the log files, is within the range.
-    pub fn contains(self, time: &[u8]) -> bool {
-        self.since.is_none_or(|since| time >= stamp(since).as_bytes())
-            && self.until.is_none_or(|until| time <= stamp(until).as_bytes())
+    /// The range in the format of the log files. A year with five digits is later than all.
+    pub fn stamps(self) -> RangeInclusive<Stamp> {
+        let of = |millis| Stamp::try_from(stamp(millis).as_bytes()).unwrap_or(*ALL_TIMES.end());
+        self.since.map_or(*ALL_TIMES.start(), of)..=self.until.map_or(*ALL_TIMES.end(), of)
     }
 }
 
