@@ -137,7 +137,7 @@ fn join_through(host: &Host, targets: &[String]) -> Result<u64, Failure> {
         error => failed(format!("gossip at {}: {error}", gossip.rpc_addr), gossip_advice),
     })?;
     outcome.map_err(|(cause, next)| failed(cause.to_owned(), next))?;
-    ended.map_err(|error| failed(format!("unable to record it: {error}"), "repair the disk"))?;
+    ended.map_err(|error| failed(format!("unable to record it: {error}"), "make room or repair the disk"))?;
     Ok(joined)
 }
 

@@ -210,7 +210,7 @@ impl Status {
         if let Some(cause) = &self.unsaved
             && !self.is_storing
         {
-            add(&message_key::of(cause), &format!("{cause}; repair the disk, and it is tried again"));
+            add(&message_key::of(cause), &format!("{cause}; make room or repair the disk, and it is tried again"));
         }
         if self.damaged {
             add("membership.json-was-damaged-and-this-node-waits-for-the-statements-of-another-member", DAMAGED);

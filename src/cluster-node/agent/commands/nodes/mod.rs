@@ -153,10 +153,13 @@ fn query_all(paths: &Paths) -> Result<Nodes, Failure> {
     };
     for name in members.iter().filter(|name| **name != document.own.name) {
         if document.peers.iter().all(|peer| peer.name != *name) {
-            let problem = format!(
-                "it is off, or gossip has not heard of it; if it is gone for good: node-agent remove {}",
-                shell_word(name)
-            );
+            let has_left = document.missing.iter().any(|member| member.name == *name && member.left);
+            let cause = if has_left {
+                "it is off, or has left the cluster"
+            } else {
+                "it is off, or gossip has not heard of it"
+            };
+            let problem = format!("{cause}; if it is gone for good: node-agent remove {}", shell_word(name));
             nodes.push(row(name, None, Summary { problem: Some(problem), ..Summary::default() }));
         }
     }
