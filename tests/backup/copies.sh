@@ -30,6 +30,8 @@ a_copy_needs_no_setting() {
     other=$((4 - holder))
     [ "$(fetch 4 2 db)" = one ] || return
     says "on n$holder" at 1 nodes || return
+    says "copy       on n$holder" at 2 status || return
+    refuses 'no node that answers has a copy of n9' at 1 backup list --from n9 || return
     says "copy_age_seconds{holder=\"n$holder\"}" at 2 metrics || return
     says "the copy of n2" at "$holder" backup status
 }
@@ -158,10 +160,14 @@ the_holder_stays_below_80_percent() {
 
 a_copy_gives_way_and_another_node_takes_over() {
     local former=$holder
-    rm "n$other/ballast" || return
     fill "$holder" 99 || return
     within "$generous" test ! -e "$(shelf "$holder" 2)" || return
     fill "$holder" 81 || return
+    within "$generous" says_in_status 2 'no other node has room for a copy of default/mail' || return
+    ! holder_of 2 || because 'the status still shows the deleted copy' || return
+    says 'it has no copy now' at 1 remove n2 --dry-run || return
+
+    rm "n$other/ballast" || return
     at 2 backup now || return
     holder=$other other=$former
     [ "$(holder_of 2)" = "$holder" ] || return
@@ -197,7 +203,7 @@ one_command_moves_a_dead_nodes_data() {
     refuses 'needs version 0.5.0' at 1 remove n2 --move-to n5 || return
     says "would move default/db" at 1 remove n2 --dry-run || return
     refuses 'repeat the command with --yes' at 1 remove n2 || return
-    at 1 remove n2 --move-to "n$other" --yes || return
+    says 'goes to /data/from-n2-' at 1 remove n2 --move-to "n$other" --yes || return
 
     has_contents "$(claim "$other" db)" five || return
     has_contents "n$other/data/notes" theirs || return

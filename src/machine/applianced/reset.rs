@@ -17,6 +17,7 @@ use appliance::action::Action;
 use appliance::facts::Marker;
 use appliance::power::Urgency;
 use appliance::reset::{self, Mode};
+use base::duration::format_secs;
 use base::logging::reason;
 use base::text::printable;
 use cluster::Status;
@@ -25,7 +26,7 @@ use mesh::NodeId;
 use network::report::Document;
 use node::machine::appliance_status;
 use node::state::copies;
-use node::{Failure, Node, Paths, confirm, files, print_text};
+use node::{Failure, Node, Paths, clock, confirm, files, print_text};
 use units::unit::Goal;
 use upkeep::machine_status::Disks;
 use upkeep::upgrade::UpgradeStatus;
@@ -200,6 +201,11 @@ fn consequences(paths: &Paths, mode: Mode) -> String {
     if let Ok(node) = Node::load(paths) {
         let when = if mode == Mode::Rejoin { "When it has joined" } else { "If this node is still a member" };
         text += &format!("{when}, run this on another node: node-agent remove {}\n", node.identity.node_id());
+        if let Some(copy) = copies::SCHEDULE.intact(paths).and_then(|state| state.summary(clock::unix_time())) {
+            let age = format_secs(copy.age_seconds);
+            text += &printable(&format!("That brings back what its copy on {} has, which is {age} old.", copy.node));
+            text.push('\n');
+        }
     }
     text
 }

@@ -86,6 +86,7 @@ pub fn document() -> Document {
         virtual_ip: None,
         system: None,
         upgrade: Vec::new(),
+        copy: None,
         firewall: None,
     };
 

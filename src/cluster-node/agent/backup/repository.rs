@@ -52,7 +52,12 @@ impl Repository {
         }
 
         if all.is_empty() {
-            return Err(failures.into_iter().next().unwrap_or_else(|| NONE.into()));
+            let cause = match from {
+                _ if !paths.is_machine() && !config.is_k3s_enabled() => NONE.to_owned(),
+                Some(name) => format!("no node that answers has a copy of {name}, and {NONE}"),
+                None => format!("no node that answers has a copy of this one, and {NONE}"),
+            };
+            return Err(failures.into_iter().next().unwrap_or_else(|| cause.into()));
         }
         failures.iter().for_each(|cause| warn!("unable to read all backups: {cause}; going on with the others"));
         Ok(all)

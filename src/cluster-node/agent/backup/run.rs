@@ -18,7 +18,7 @@ use super::sources::{self, Source};
 use super::tree::Tree;
 use super::{aside, memory, mount_table, users};
 use base::logging::reason;
-use config::Config;
+use config::{Config, joined};
 use mesh::NodeId;
 use mesh::thefts::Digest;
 use node::state::backup::{self, Settings};
@@ -33,7 +33,7 @@ use upkeep::backup::state::{Fork, Live, LiveCause, Rival, State};
 use upkeep::backup::volume;
 use upkeep::copies::adoption;
 use upkeep::copies::held::Volume;
-use upkeep::copies::source::Unfit;
+use upkeep::copies::source::{RETENTION, Unfit};
 
 const KEEP_ADVICE: &str = "keep backup.to, backup.password, backup.env and the names of the nodes off site, \
                            such as in a password manager: without them no backup can be restored";
@@ -112,6 +112,18 @@ pub(crate) fn copy(
     room: u64,
 ) -> base::Result<Outcome> {
     attempt(paths, config, settings, lock, Some(room)).map(|(outcome, _)| outcome)
+}
+
+/// The sources of a copy that have files, for a node that finds no holder with room.
+pub(crate) fn all_unfit(paths: &Paths, config: &Config) -> base::Result<Vec<Unfit>> {
+    // The sources depend on neither the address nor the password.
+    let settings = config.copy("rest:http://holder", "unused", RETENTION).map_err(|mistakes| joined(&mistakes))?;
+    let unfit = |source: Source| Unfit {
+        name: volume::name(&source.path.to_string_lossy()),
+        bytes: Tree::saved(&source.path, &source.excluded).disk_bytes,
+        has_copy: false,
+    };
+    Ok(sources::files(paths, config, &settings).into_iter().map(unfit).filter(|it| it.bytes > 0).collect())
 }
 
 fn attempt(

@@ -194,12 +194,13 @@ pub(super) enum Command {
     },
     /// Make a backup of this node, list its backups, or show their state.
     ///
-    /// `backup.to` and `backup.password` turn nightly backups on. `now` makes one at once, and exits with 1 if a source
-    /// was not saved, or if the check of the repository has failed. `list` asks the repository, and `status` does not.
+    /// A machine, or a node with k3s, keeps a copy on another node. `backup.to` and `backup.password` turn nightly
+    /// backups on. `now` makes both at once, and exits with 1 if a source was not saved, or if the check of the
+    /// repository has failed. `list` asks both places, and `status` asks none.
     /// With a source, `list` shows the files of the backup that `restore --volume` would take.
     /// `restic` runs restic with the given arguments on this node's repository.
     Backup(BackupArgs),
-    /// Restore a lost node on this one, or a volume, a directory or a file, from the backups.
+    /// Restore a lost node on this one, or a volume, a directory or a file, from the backups or copies.
     ///
     /// With NAME, this new node gets the name, the settings and the files of that node before k3s starts, and removes
     /// the lost node from the cluster. A machine reboots. No existing file is replaced. Until k3s starts, a second

@@ -84,6 +84,12 @@ impl<'a> Survey<'a> {
         self.leaver.ids.contains(&peer.id)
     }
 
+    /// Whether the node runs and makes copies, but has none.
+    pub(super) fn lacks_copy(&self) -> bool {
+        let mut sources = self.offers.iter().filter(|(peer, offer)| self.is_leaving(peer) && offer.is_source);
+        sources.any(|(peer, _)| newest_time(&copies_of(&self.offers, &peer.id)).is_none())
+    }
+
     /// The names of the absent nodes whose last copy is on the node that leaves.
     pub(super) fn last_copies(&self) -> Vec<String> {
         let current = Vec::from_iter(locate::among(&self.offers).filter(|(_, held)| held.has_unclaimed_data()));
@@ -252,7 +258,11 @@ impl Move {
                 None if it.path == KEPT => "/data and the like".to_owned(),
                 None => format!("{}, into {}", it.path, self.adoption.directory_name()),
             };
-            printable(&format!("{verb} {name} ({}) to {}, {state}", size::format(it.bytes), self.to))
+            let mut line = format!("{verb} {name} ({}) to {}, {state}", size::format(it.bytes), self.to);
+            if it.path == KEPT {
+                line += &format!("; an entry whose name is taken goes to /data/{}", self.adoption.directory_name());
+            }
+            printable(&line)
         };
         self.volumes.iter().map(line).collect()
     }

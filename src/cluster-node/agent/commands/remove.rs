@@ -197,6 +197,11 @@ impl<'a> Job<'a> {
         if let Some(cause) = stale.filter(|_| moved.is_some()) {
             return Err(unchanged(format!("its data cannot be copied ({cause}); correct that, or switch it off")));
         }
+        if survey.lacks_copy() && self.goal == State::Removable {
+            info!("it has no copy now; without --dry-run it first tries to make one, and what that has moves");
+        } else if survey.lacks_copy() {
+            warn!("no node has taken a copy of its data, which stays on its disk");
+        }
 
         volumes.retain(|volume| !moved.as_ref().is_some_and(|moved| moved.covers(volume)));
         let last_copies = survey.last_copies();

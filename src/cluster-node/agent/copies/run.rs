@@ -1,5 +1,7 @@
 //! One attempt of a source: finds its holder, backs up to that, and releases the copies on former holders.
 
+use std::time::Instant;
+
 use log::{info, warn};
 
 use super::peers::{Peer, Peers};
@@ -26,10 +28,11 @@ pub(crate) enum Urgency {
     Now,
 }
 
-/// Whether the schedule, the removal of the holder or a request for a last copy calls for a run.
+/// Whether the schedule, the loss of the copy or a request for a last copy calls for a run.
 pub(crate) fn is_due(paths: &Paths, state: &State) -> bool {
     let now = clock::unix_time();
-    state.due(now) <= now || is_last_copy_wanted(paths) || (state.attempts == 0 && has_lost_holder(paths, state))
+    let is_lost = || has_lost_holder(paths, state) || is_deleted(paths, state);
+    state.due(now) <= now || is_last_copy_wanted(paths) || (state.attempts == 0 && is_lost())
 }
 
 pub(super) fn is_last_copy_wanted(paths: &Paths) -> bool {
@@ -39,6 +42,14 @@ pub(super) fn is_last_copy_wanted(paths: &Paths) -> bool {
 fn has_lost_holder(paths: &Paths, state: &State) -> bool {
     let Some(holder) = &state.holder else { return false };
     expelled::Reader::new(paths).read().is_some_and(|all| all.of(&holder.id).is_some())
+}
+
+/// Whether the holder says that it has no copy. It deletes one without notice when its disk fills.
+fn is_deleted(paths: &Paths, state: &State) -> bool {
+    let (Some(holder), Some(_)) = (&state.holder, state.copied) else { return false };
+    let Ok(peers) = Peers::read(paths) else { return false };
+    let offer = peers.living(&holder.id).and_then(|peer| peers.offer(peer));
+    offer.is_some_and(|offer| offer.time_of_copy(peers.own_id()).is_none())
 }
 
 /// Makes a copy, and returns the new state. A failure is in that.
@@ -78,11 +89,19 @@ fn attempt(paths: &Paths, config: &Config, lock: &Lock, urgency: Urgency, state:
         state.holder = None;
         state.copied = None;
     }
-    let Some((holder, offer, access)) = open(&peers, urgency, state)? else {
-        state.find_nobody(clock::unix_time());
-        return Ok(());
+    let (holder, offer, access) = match open(&peers, urgency, state)? {
+        Choice::Holder(holder, offer, access) => (holder, offer, access),
+        Choice::Nobody => {
+            state.find_nobody(clock::unix_time());
+            return Ok(());
+        }
+        Choice::NoRoom => {
+            let began = Instant::now();
+            let volumes = run::all_unfit(paths, config)?;
+            return Err(state.find_no_room(volumes, began.elapsed()).into());
+        }
     };
-    state.copied = offer.copy_of(peers.own_id()).and_then(|held| held.contents.as_ref()).map(|contents| contents.time);
+    state.copied = offer.time_of_copy(peers.own_id());
     store(paths, state);
 
     let began = clock::unix_time();
@@ -121,8 +140,16 @@ fn release_predecessor(paths: &Paths, peers: &Peers) {
     }
 }
 
-/// Chooses the holder, and prepares the copy there; `None` if no node takes copies.
-fn open<'a>(peers: &'a Peers, urgency: Urgency, state: &mut State) -> base::Result<Option<(&'a Peer, Offer, Access)>> {
+enum Choice<'a> {
+    Holder(&'a Peer, Offer, Access),
+    /// No node takes copies.
+    Nobody,
+    /// Each node that takes copies is full, and has none of this node.
+    NoRoom,
+}
+
+/// Chooses the holder, and prepares the copy there.
+fn open<'a>(peers: &'a Peers, urgency: Urgency, state: &mut State) -> base::Result<Choice<'a>> {
     let is_usable = |peer: &Peer| peer.is_direct && peer.id != *peers.own_id();
     let present = state.holder.clone();
     let is_holder = |peer: &Peer| present.as_ref().is_some_and(|holder| holder.id == peer.id);
@@ -137,6 +164,9 @@ fn open<'a>(peers: &'a Peers, urgency: Urgency, state: &mut State) -> base::Resu
         (None, Some(holder)) if may_wait => bail!("{} does not answer on a direct path", holder.name),
         _ => peers.offers(),
     };
+    if let Some((_, offer)) = offers.iter().find(|(peer, _)| is_holder(peer)) {
+        state.copied = offer.time_of_copy(peers.own_id());
+    }
     offers.retain(|(peer, offer)| is_usable(peer) && offer.refusal.is_none());
 
     let mut obstacle = None;
@@ -145,8 +175,8 @@ fn open<'a>(peers: &'a Peers, urgency: Urgency, state: &mut State) -> base::Resu
         let Some(index) = holder::choose(&candidates, state.needed_bytes) else {
             return match obstacle {
                 Some(cause) => Err(cause),
-                None if offers.is_empty() => Ok(None),
-                None => Err("the disk of each other node is 80 % full".into()),
+                None if offers.is_empty() => Ok(Choice::Nobody),
+                None => Ok(Choice::NoRoom),
             };
         };
 
@@ -157,7 +187,7 @@ fn open<'a>(peers: &'a Peers, urgency: Urgency, state: &mut State) -> base::Resu
                     info!("{} holds the copy of this node's data from now on", printable(&peer.name));
                 }
                 state.entrust(Some(Holder { id: peer.id.clone(), name: peer.name.clone() }));
-                return Ok(Some((peer, offer, access)));
+                return Ok(Choice::Holder(peer, offer, access));
             }
             Err(cause) if is_holder(peer) && may_wait => return Err(cause),
             Err(cause) => obstacle = Some(cause),
@@ -175,7 +205,7 @@ fn candidate(peers: &Peers, peer: &Peer, offer: &Offer, is_holder: bool) -> Cand
         round_trip: peer.round_trip,
         room: offer.room,
         has_bytes: offer.copy_of(peers.own_id()).map_or(0, Held::bytes),
-        is_holder,
+        is_holder: is_holder && (offer.room > 0 || offer.time_of_copy(peers.own_id()).is_some()),
         load: offer.held.iter().filter(is_other).count(),
     }
 }

@@ -98,6 +98,9 @@ pub struct Document {
     /// The state of a machine's channel, and of the test of its pods. Only `node-agent status` adds it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub upgrade: Vec<String>,
+    /// The line about this node's copy. `backup status --json` has its data.
+    #[serde(skip)]
+    pub copy: Option<String>,
     /// The state of the firewall, while the interface exists. Only `node-agent status` adds it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub firewall: Option<crate::firewall::Status>,
@@ -208,6 +211,7 @@ impl Document {
             virtual_ip: None,
             system: None,
             upgrade: Vec::new(),
+            copy: None,
             firewall: None,
             left: None,
             expelled_by: local.expelled.of(&record.node_id).map(|one| one.by.clone()),

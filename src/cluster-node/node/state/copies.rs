@@ -86,6 +86,11 @@ pub fn own(paths: &Paths, config: &Config) -> Option<State> {
     exemption(paths, config).is_none().then(|| SCHEDULE.intact(paths).unwrap_or_default())
 }
 
+/// Where this node's copy is, and how old; `None` unless it has a holder.
+pub fn line(paths: &Paths, config: &Config) -> Option<String> {
+    own(paths, config).filter(|state| state.holder.is_some()).map(|state| state.described(clock::unix_time()))
+}
+
 /// A copy that this node holds. It has no `Debug`, because of the password.
 #[derive(Deserialize, Serialize)]
 pub struct Record {

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::adoption::Adoption;
 use super::held::{Contents, Held};
+use base::UnixTime;
 use mesh::NodeId;
 
 /// The TCP port of the store on the mesh address. It is among the ports that are closed to guests.
@@ -65,6 +66,11 @@ pub struct Offer {
 impl Offer {
     pub fn copy_of(&self, id: &NodeId) -> Option<&Held> {
         self.held.iter().find(|held| held.id == *id)
+    }
+
+    /// When the last run of that node began, of those that have ended here.
+    pub fn time_of_copy(&self, id: &NodeId) -> Option<UnixTime> {
+        Some(self.copy_of(id)?.contents.as_ref()?.time)
     }
 }
 

@@ -105,11 +105,19 @@ impl State {
     /// Records that no node takes copies. That is a fault only if one did.
     pub fn find_nobody(&mut self, now: UnixTime) {
         let cause = "no other node with a direct path takes copies".to_owned();
+        self.unfit.clear();
         if self.holder.is_some() {
             self.fail(now, cause);
         } else {
             self.trouble = Some(Trouble { since: now, cause, is_alone: true });
         }
+    }
+
+    /// Records that no node can begin a copy of the `volumes`, whose sizes took `length` to add up. Returns the cause.
+    pub fn find_no_room(&mut self, volumes: Vec<Unfit>, length: Duration) -> String {
+        self.next = self.next.max(self.paused + length.saturating_mul(PAUSE_FACTOR + 1));
+        self.unfit = volumes;
+        self.lack_of_room().unwrap_or_else(|| "the disk of each other node is 80 % full".to_owned())
     }
 
     /// Whether a holder that does not answer is still waited for.
@@ -174,8 +182,8 @@ impl State {
     pub fn described(&self, now: UnixTime) -> String {
         let copy = match (&self.holder, self.copied) {
             (Some(holder), Some(time)) => format!("on {}, {} old", holder.name, format_secs(now.since(time).as_secs())),
-            (Some(holder), None) => format!("none yet on {}", holder.name),
-            (None, _) => "none".to_owned(),
+            (Some(holder), None) if self.trouble.is_none() => format!("none yet on {}", holder.name),
+            _ => "none".to_owned(),
         };
         match &self.trouble {
             Some(trouble) => format!("{copy}: {}", trouble.cause),
@@ -198,14 +206,19 @@ impl State {
             all.push(Finding::warning(Kind::Backup, "copy-late", text, remedy));
         }
 
-        if self.trouble.as_ref().is_some_and(|it| !it.is_alone && now.since(it.since) > LASTING_FAILURE) {
+        let lack_of_room = self.lack_of_room();
+        if let Some(trouble) = self.trouble.as_ref().filter(|it| Some(&it.cause) != lack_of_room.as_ref())
+            && !trouble.is_alone
+            && now.since(trouble.since) > LASTING_FAILURE
+        {
             let text = format!("the copy of this node's data fails ({})", self.described(now));
             let remedy = "it is repeated by itself, or at once by 'node-agent backup now'";
             all.push(Finding::warning(Kind::Backup, "copy", text, remedy));
         }
 
-        if let Some(text) = self.lack_of_room() {
-            all.push(Finding::warning(Kind::Backup, "copy-room", text, "make room, or add it to backup.exclude"));
+        if let Some(text) = lack_of_room {
+            let remedy = "copies fill a disk to 80 %; make room on another node, or add it to backup.exclude";
+            all.push(Finding::warning(Kind::Backup, "copy-room", text, remedy));
         }
         all
     }
@@ -263,6 +276,23 @@ mod tests {
         assert_eq!(state.findings(NOW + 45 * MINUTE, MINUTE), [], "the node was off");
         state.begin(NOW + 12 * MINUTE);
         assert_eq!(state.findings(NOW + 60 * MINUTE, 48 * MINUTE), [], "the copy itself is slow");
+    }
+
+    #[test]
+    fn full_disks_are_one_finding_until_no_node_is_left() {
+        let unfit = |name: &str, bytes| Unfit { name: name.to_owned(), bytes, has_copy: false };
+        let mut state = State::default();
+        state.begin(NOW);
+        let cause = state.find_no_room(vec![unfit("default/db", 1), unfit("default/films", 9)], 2 * MINUTE);
+        state.fail(NOW, cause);
+        assert_eq!(state.due(NOW), NOW + 42 * MINUTE);
+
+        for later in [NOW, NOW + 60 * MINUTE] {
+            let all = state.findings(later, MINUTE);
+            assert!(matches!(&all[..], [only] if only.to_string().contains("default/films")), "{all:?}");
+        }
+        state.find_nobody(NOW);
+        assert_eq!(state.findings(NOW, MINUTE), []);
     }
 
     #[test]

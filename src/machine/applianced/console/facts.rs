@@ -95,9 +95,7 @@ impl Inputs {
         }
 
         let now = clock::unix_time();
-        facts.copies.extend(
-            copies::own(paths, &file.config).filter(|it| it.holder.is_some()).map(|it| ("copy", it.described(now))),
-        );
+        facts.copies.extend(copies::line(paths, &file.config).map(|line| ("copy", line)));
         facts.copies.extend(copies::held(paths).iter().map(|held| ("holds", held.described(now))));
 
         let survey = Survey::take(&Host::new(paths), Depth::Check);

@@ -19,6 +19,7 @@ use network::firewall;
 use network::report::tunnel_state::State;
 use network::report::{Document, Peer, VERSION, expelled};
 use node::machine::image;
+use node::state::copies;
 use node::{Failure, Host, Paths, clock, print_json, print_text};
 use picture::Mesh;
 use render::columns::table;
@@ -57,7 +58,8 @@ pub fn show(host: &Host, view: View, json: bool) -> Result<(), Failure> {
                 show_without_report(host, &findings, json)?;
             }
             let upgrade = crate::upgrade::notices::lines(host, &findings);
-            Document { findings, upgrade, ..report? }
+            let copy = host.config().ok().and_then(|config| copies::line(&host.paths, config));
+            Document { findings, upgrade, copy, ..report? }
         }
     };
 
@@ -173,6 +175,7 @@ fn status(document: &Document, now: UnixTime, uptime: Time) -> String {
         text.push_str(&format!("kubernetes {}\n", printable(&condition.text())));
     }
     text.push_str(&labelled("virtual ip", &document.virtual_ip.as_ref().map(|status| status.text())));
+    text.push_str(&labelled("copy", &document.copy));
 
     let mut footer: String = notes(document, uptime).iter().map(|(label, note)| labelled(label, [note])).collect();
     footer.push_str(&labelled("expelled", &document.expelled_by.as_deref().map(expelled)));
