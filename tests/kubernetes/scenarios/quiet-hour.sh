@@ -9,20 +9,27 @@
 
 # shellcheck source=tests/kubernetes/alerts.sh
 . "$bed_sources/alerts.sh"
+# shellcheck source=tests/kubernetes/backups.sh
+. "$bed_sources/backups.sh"
 
 quiet_seconds=$((${QUIET_MINUTES:-60} * 60))
 quiet_since=$SECONDS
+# A plain `sleep` ignores TERM as PID 1. A reboot would kill it, and rightly report that.
+app='trap exit TERM; sleep 86400 & wait'
 
 nothing_is_posted() { [ ! -s "$posts" ] || because "it was posted: $(cat "$posts")"; }
 rolled_out() { kube rollout status "$@" --timeout=900s; }
 
 apps_start() {
+    local k
+    restic=$("$repo/tests/backup/programs.sh") || return
+    for k in 1 2 3 4; do install_restic "$k" || return; done
     alerts_up || return
     quiet_since=$SECONDS || return
     web_up web 3 || return
     {
-        workload DaemonSet daemon 'sleep 86400' &&
-            workload StatefulSet db 'sleep 86400' &&
+        workload DaemonSet daemon "$app" &&
+            workload StatefulSet db "$app" &&
             cron_job tick true
     } | apply || return
     rolled_out daemonset/daemon statefulset/db
@@ -55,7 +62,7 @@ work_until() {
 # pods for eight minutes of a full hour.
 a_slow_rollout() {
     local wait="initContainers: [{name: wait, image: 'bed.invalid/busybox:1', command: [sleep, '$((quiet_seconds / 60))']}]"
-    workload StatefulSet slow 'sleep 86400' "$wait" | apply || return
+    workload StatefulSet slow "$app" "$wait" | apply || return
     kube scale statefulset/slow --replicas=8 || return
     rolled_out statefulset/slow || return
     kube scale statefulset/slow --replicas=0 || return
@@ -67,6 +74,7 @@ a_rolling_reboot() {
     for k in 1 2 3 4; do
         lab stop "$k" || return
         lab start "$k" || return
+        install_restic "$k" || return
         eventually "$generous" unit_is "$k" k3s up &&
             eventually "$generous" takes_pods "$k" ||
             because "node$k is not back" || return
@@ -79,7 +87,8 @@ takes_pods() {
         [ -z "$(kube get node "node$1" -o 'jsonpath={.spec.unschedulable}')" ]
 }
 
-the_rest_of_the_hour() { work_until "$quiet_seconds"; }
+# The nodes have made their copies meanwhile, as machines do.
+the_rest_of_the_hour() { work_until "$quiet_seconds" && agent_prints 4 status '^copy +on node[123], '; }
 
 a_broken_app_is_posted_by_another_server() {
     local address holder
