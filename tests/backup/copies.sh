@@ -163,8 +163,8 @@ a_copy_gives_way_and_another_node_takes_over() {
     fill "$holder" 99 || return
     within "$generous" test ! -e "$(shelf "$holder" 2)" || return
     fill "$holder" 81 || return
-    within "$generous" says_in_status 2 'no other node has room for a copy of default/mail' || return
-    ! holder_of 2 || because 'the status still shows the deleted copy' || return
+    within "$generous" says 'copy       none: no other node has room for a copy of default/mail' at 2 status || return
+    says_in_status 2 'a copy of default/mail' || return
     says 'it has no copy now' at 1 remove n2 --dry-run || return
 
     rm "n$other/ballast" || return
