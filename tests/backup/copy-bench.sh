@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Measures the copy of FILES unchanged files, by default 100,000: its share of a core on both nodes, and the agents'
-# memory between the runs. It fails above 1 %, at the shortest pause between runs. It needs root, and an idle host.
+# memory between the runs. It fails above 1 %, at the shortest pause between runs. Then a pod writes among those files,
+# and must not pause for more than a second. It needs root, and an idle host.
 #
 #   LAB_BIN=DIR tests/backup/copy-bench.sh
 set -uo pipefail
@@ -39,4 +40,15 @@ awk -v runs="$runs" -v pause="$pause_seconds" -v ticks="$ticks" -v hertz="$(getc
         seconds = (seconds + ticks / hertz) / runs
         printf "%d files: %.1f s of CPU time and %d kB for a run, %.2f %% of a core\n", files, seconds, peak, 100 * seconds / pause
         exit files <= 100000 && seconds >= pause / 100
-    }' cost
+    }' cost || exit
+
+# The pod prints the time of each write.
+mkdir pod || exit
+# shellcheck disable=SC2016 # the pod's shell expands it
+unshare --mount --ipc bash -ec 'mount --bind "$1" pod; while sleep 0.02; do echo >>pod/log; echo "$EPOCHREALTIME"; done' \
+    - "$(claim 2 photos)" >writes &
+within "$generous" test -s writes && at 2 backup now || exit
+kill $!
+kind=$(at 2 backup list --json | jq -r '[.backups[] | select(.path | test("_photos")).kind] | last') || exit
+awk -v kind="$kind" 'NR > 1 && $1 - last > most { most = $1 - last } { last = $1 }
+    END { printf "a pod that writes: a %s copy, and at most %.2f s between two writes\n", kind, most; exit most > 1 }' writes
