@@ -600,7 +600,7 @@ gossip_program() { lab exec "$1" cat "/proc/$(unit "$1" gossip pid)/comm"; }
 sees_all() { [ "$(serf_of "$1" members -status=alive | wc -l)" = "$2" ]; }
 
 # Checks that ten nodes form a mesh from the cluster key alone, without join addresses or a bootstrap node. It prints
-# how long that took; src/docs/figures.md quotes this time.
+# how long that took.
 key_alone() {
     local state=$checks/lan k started ended up_status=0
     lab down || return
