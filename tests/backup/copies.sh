@@ -198,12 +198,14 @@ the_last_copy_of_a_dead_node_stays() {
 }
 
 one_command_moves_a_dead_nodes_data() {
+    local said
     put "n$other/data/wiki" ours || return
     refuses 'it is ephemeral' at 1 remove n2 --move-to n4 || return
     refuses 'needs version 0.5.0' at 1 remove n2 --move-to n5 || return
     says "would move default/db" at 1 remove n2 --dry-run || return
     refuses 'repeat the command with --yes' at 1 remove n2 || return
-    says 'goes to /data/from-n2-' at 1 remove n2 --move-to "n$other" --yes || return
+    said=$(at 1 remove n2 --move-to "n$other" --yes) || return
+    has "$said" 'goes to /data/from-n2-' || return
 
     has_contents "$(claim "$other" db)" five || return
     has_contents "n$other/data/notes" theirs || return
