@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use log::{Level, log, warn};
 
 use super::env_file_check;
-use crate::display::lint::lint;
+use crate::display::lint::parse_with_warnings;
 use crate::exit_code::{CONFIGURATION, Error, OK};
 use crate::output::{print, print_ok};
 use crate::readers::table_files::{node_table_paths, read_files, read_node_files};
@@ -18,7 +18,7 @@ use base::text::printable;
 use import::Format;
 use units::control::CheckReport;
 use units::unit::parser::foreign_formats;
-use units::unit::{Diagnostic, Table, UnitId, parse_table};
+use units::unit::{Diagnostic, Table, UnitId};
 
 /// Checks `files` as one unit table, or without files the table of the node under `root`. If all `files` belong to the
 /// node's own table, the whole table is checked: one file may refer to units in the others.
@@ -33,9 +33,9 @@ pub(crate) fn run(root: &Path, files: &[PathBuf]) -> Result<u8, Error> {
     let texts = paths.and_then(|paths| read_files(&paths));
     let texts = texts.map_err(|cause| unable(format!("unable to read {cause}; nothing was checked")))?;
 
-    match parse_table(&texts) {
-        Ok(table) => {
-            let are_valid = inspect(root, &texts, &table, &mut |level, text| log!(level, "{text}"));
+    match parse_with_warnings(&texts) {
+        Ok((table, doubts)) => {
+            let are_valid = inspect(root, &table, &doubts, &mut |level, text| log!(level, "{text}"));
             let printed = print_ok(&summary(&table));
             if are_valid { printed } else { Ok(CONFIGURATION) }
         }
@@ -79,10 +79,10 @@ pub(crate) fn print_json(root: &Path) -> Result<u8, Error> {
     let mut warnings = Vec::new();
     match node_table_paths(root, &mut |text| warnings.push(text)).and_then(|paths| read_files(&paths)) {
         Err(cause) => mistakes.push(format!("unable to read {cause}")),
-        Ok(texts) => match parse_table(&texts) {
+        Ok(texts) => match parse_with_warnings(&texts) {
             Err(all) => mistakes.extend(all.iter().map(Diagnostic::to_string)),
-            Ok(table) => {
-                inspect(root, &texts, &table, &mut |level, text| {
+            Ok((table, doubts)) => {
+                inspect(root, &table, &doubts, &mut |level, text| {
                     if level == Level::Error { mistakes.push(text) } else { warnings.push(text) }
                 });
             }
@@ -94,8 +94,8 @@ pub(crate) fn print_json(root: &Path) -> Result<u8, Error> {
 
 /// Passes to `report` what is wrong or doubtful in a table that has been parsed. Returns whether its env-files are
 /// valid. The time zone of the node is taken from the `TZ` of this process.
-fn inspect(root: &Path, texts: &[(String, String)], table: &Table, report: &mut dyn FnMut(Level, String)) -> bool {
-    lint(texts).iter().for_each(|warning| report(Level::Warn, printable(&warning.to_string())));
+fn inspect(root: &Path, table: &Table, doubts: &[Diagnostic], report: &mut dyn FnMut(Level, String)) -> bool {
+    doubts.iter().for_each(|warning| report(Level::Warn, printable(&warning.to_string())));
     if table.units.is_empty() {
         let text = "unable to find a unit in this table; write a [unit.NAME], \"initctl help units\" lists its keys";
         report(Level::Warn, text.to_owned());

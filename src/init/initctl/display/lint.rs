@@ -4,33 +4,35 @@ use super::job_lint;
 use base::text::placeholder::{variable, variable_length};
 use units::unit::parser::diagnostic::{RawDiagnostic, located};
 use units::unit::parser::draft::Draft;
+use units::unit::parser::parse_and_inspect;
 use units::unit::parser::value::{is_program, shell_line_to_argv};
-use units::unit::parser::{Parser, parse_table};
 use units::unit::table::attributes::UserOrGroup;
-use units::unit::{Diagnostic, Unit, literal};
+use units::unit::{Diagnostic, Table, Unit, literal};
 
 /// Programs that expand variables themselves.
 const SHELLS: [&str; 8] = ["sh", "ash", "bash", "busybox", "dash", "ksh", "mksh", "zsh"];
 
 /// Returns warnings for settings in `files` that are valid, but probably not intended; none if the files have mistakes.
 pub fn lint(files: &[(String, String)]) -> Vec<Diagnostic> {
-    if parse_table(files).is_err() {
-        return Vec::new();
-    }
-    let mut drafts = Parser::of(files).drafts;
+    parse_with_warnings(files).map(|(_, warnings)| warnings).unwrap_or_default()
+}
+
+/// Returns the table and its warnings, or its mistakes.
+pub(crate) fn parse_with_warnings(files: &[(String, String)]) -> Result<(Table, Vec<Diagnostic>), Vec<Diagnostic>> {
     let mut found = Vec::new();
-    drafts.iter_mut().for_each(Draft::set_oneshot_defaults);
-    for draft in drafts.iter().filter(|draft| draft.unit.enabled) {
-        check_disabled_dependencies(draft, &drafts, &mut found);
-        job_lint::check(draft, &drafts, &mut found);
-        check_shell_syntax(draft, &mut found);
-        check_unsplit_commands(draft, &mut found);
-        check_placeholders(draft, &mut found);
-        check_condition(draft, &mut found);
-        check_variable_names(draft, &mut found);
-        check_early_exec(draft, &mut found);
-    }
-    located(files, found)
+    let table = parse_and_inspect(files, |drafts| {
+        for draft in drafts.iter().filter(|draft| draft.unit.enabled) {
+            check_disabled_dependencies(draft, drafts, &mut found);
+            job_lint::check(draft, drafts, &mut found);
+            check_shell_syntax(draft, &mut found);
+            check_unsplit_commands(draft, &mut found);
+            check_placeholders(draft, &mut found);
+            check_condition(draft, &mut found);
+            check_variable_names(draft, &mut found);
+            check_early_exec(draft, &mut found);
+        }
+    })?;
+    Ok((table, located(files, found)))
 }
 
 /// Warns if an enabled unit waits for a disabled one.

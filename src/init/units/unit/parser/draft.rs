@@ -107,7 +107,7 @@ impl Draft {
     }
 
     /// Sets the defaults in which oneshots and jobs differ from services.
-    pub fn set_oneshot_defaults(&mut self) {
+    fn set_oneshot_defaults(&mut self) {
         let is_job = self.unit.schedule.is_some();
         if self.unit.kind == Kind::Oneshot && !self.key_positions.contains_key("restart") {
             // A failed job is not restarted: its next scheduled run is the retry.

@@ -60,7 +60,12 @@ const UNCLOSED_LIST_ERROR: &str = "missing comma between array elements";
 
 /// Parses `files` (name, text) into a table, or returns the errors with their file, line and column.
 pub fn parse_table(files: &[(String, String)]) -> Result<Table, Vec<Diagnostic>> {
-    Parser::of(files).finish().map_err(|mut found| {
+    parse_and_inspect(files, |_| ())
+}
+
+/// Like [`parse_table`]. If there is no error, `inspect` sees the units while they still have their positions.
+pub fn parse_and_inspect(files: &[(String, String)], inspect: impl FnOnce(&[Draft])) -> Result<Table, Vec<Diagnostic>> {
+    Parser::of(files).finish(inspect).map_err(|mut found| {
         found.sort_unstable();
         found.dedup();
         found.truncate(MAX_ERRORS + 1);
@@ -82,9 +87,9 @@ fn part_to_parse(text: &str) -> &str {
 
 /// The units and the errors in the files read so far.
 #[derive(Default)]
-pub struct Parser {
+struct Parser {
     /// The units. Their references are still names, and may be wrong.
-    pub drafts: Vec<Draft>,
+    drafts: Vec<Draft>,
     found: Vec<RawDiagnostic>,
     /// A file could not be parsed. Whatever seems to be missing may be in it, so it is not reported.
     broken: bool,
@@ -94,7 +99,7 @@ pub struct Parser {
 
 impl Parser {
     /// Parses these files (name, text).
-    pub fn of(files: &[(String, String)]) -> Parser {
+    fn of(files: &[(String, String)]) -> Parser {
         let mut parser = Parser::default();
         for (number, (_, text)) in files.iter().enumerate() {
             parser.file(number, text);
@@ -272,7 +277,7 @@ impl Parser {
     }
 
     /// Checks all units and the references between them. Returns the table, or every error.
-    fn finish(mut self) -> Result<Table, Vec<RawDiagnostic>> {
+    fn finish(mut self, inspect: impl FnOnce(&[Draft])) -> Result<Table, Vec<RawDiagnostic>> {
         let names: Vec<String> = self.drafts.iter().map(|draft| draft.unit.name.clone()).collect();
         let index = index(&names);
         let mut drafts = std::mem::take(&mut self.drafts);
@@ -300,6 +305,7 @@ impl Parser {
         if !self.found.is_empty() {
             return Err(self.found);
         }
+        inspect(&drafts);
 
         // Reserve capacity for the built-in units. `collect` would keep the larger allocation of the drafts forever.
         let mut units = Vec::with_capacity(drafts.len() + RESERVED_NAMES.len());
