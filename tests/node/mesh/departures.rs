@@ -27,7 +27,14 @@ fn one_command_expels_the_nodes_that_left_and_none_that_failed() {
     cluster.power_on(1, first);
     assert_eq!(cluster.keyring(1), [OLD.1]);
 
-    let done: Value = serde_json::from_str(&cluster.run(1, &["expel", "--left", "--force", "--json"])).expect("JSON");
+    // A node that reboots has left, too.
+    let refusal = cluster.refused(1, &["expel", "--left", "--force"]);
+    kit::assert_contains(&refusal, &names.join(", "));
+    kit::assert_contains(&refusal, "repeat the command with --yes");
+    assert_eq!(cluster.keyring(1), [OLD.1]);
+
+    let output = cluster.run(1, &["expel", "--left", "--force", "--yes", "--json"]);
+    let done: Value = serde_json::from_str(&output).expect("JSON");
 
     assert_eq!(&done["left"], &json!(names));
     assert_eq!(&done["away"], &json!([failed.interface]));

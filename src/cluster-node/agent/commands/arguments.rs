@@ -283,16 +283,19 @@ pub(super) enum Command {
         /// Go on even if most members are absent, or Kubernetes stops without the node. Use this for a stolen node.
         #[arg(long)]
         force: bool,
-        /// Expel all nodes that were shut down in order and have not returned, with one change of the key. Like `remove`,
-        /// this shuts no port.
+        /// Expel all nodes that were shut down in order and have not returned, with one change of the key. It lists
+        /// them, and asks. Like `remove`, this shuts no port.
         #[arg(long, conflicts_with = "name")]
         left: bool,
-        /// With --left: only list those nodes. A node that is rebooting is among them.
+        /// With --left: only list those nodes.
         #[arg(long, conflicts_with = "name")]
         dry_run: bool,
+        /// With --left: do not ask.
+        #[arg(long, conflicts_with = "name")]
+        yes: bool,
         /// Expel no node, but open ports 6443 and 10250 again. Until the token and the CAs of k3s have changed, a thief
         /// who reaches them is an administrator of Kubernetes.
-        #[arg(long, conflicts_with_all = ["name", "force", "left", "dry_run", "json"])]
+        #[arg(long, conflicts_with_all = ["name", "force", "left", "dry_run", "yes", "json"])]
         reopen_despite_theft: bool,
         /// As JSON.
         #[arg(long)]

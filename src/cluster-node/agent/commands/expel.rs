@@ -15,7 +15,7 @@ use crate::removal::census;
 use crate::removal::client::{Server, Servers};
 use base::text::printable;
 use cluster::Member;
-use cluster::membership::{Command, NodeProgress, Review};
+use cluster::membership::{Command, NodeProgress, Progress, Review};
 use k3s_policy::configuration::API_PORT;
 use k3s_policy::exposure::Exposure;
 use k3s_policy::removal::messages::{Answer, Request};
@@ -25,7 +25,7 @@ use mesh::keyring::Fingerprint;
 use mesh::thefts::Theft;
 use network::firewall;
 use node::state::thefts;
-use node::{Failure, Host, Paths, print_json, print_text};
+use node::{Failure, Host, Paths, confirm, print_json, print_text};
 
 /// How long the command waits for a server to delete a Node, and how often it asks.
 const DELETION_TIMEOUT: Duration = Duration::from_secs(30);
@@ -186,23 +186,48 @@ pub(super) fn expel(host: &Host, wanted: &str, force: bool, json: bool) -> Resul
     })
 }
 
+fn left_failure(cause: base::Error) -> Failure {
+    Failure::failed(format!("unable to expel the nodes that left: {cause}"))
+}
+
+/// Asks whether the members that have left are gone for good, since one that reboots has left, too. Returns whether
+/// there are any, and fails unless the owner agrees.
+pub(super) fn confirm_left(paths: &Paths) -> Result<bool, Failure> {
+    let list = || record_left(paths, true, false).map(|(listed, _)| listed);
+    let listed = list()?;
+    if listed.left.is_empty() {
+        return Ok(false);
+    }
+
+    info!("left: {}; a node that is just rebooting is among them", listed.names);
+    confirm("Expel these nodes for good, with the data on their disks?").map_err(left_failure)?;
+    if list()?.node_ids.iter().any(|id| !listed.node_ids.contains(id)) {
+        return Err(left_failure("another node has left since the question (nothing was changed); repeat this".into()));
+    }
+    Ok(true)
+}
+
+fn record_left(paths: &Paths, dry_run: bool, force: bool) -> Result<(LeftResult, Progress), Failure> {
+    let (recorded, progress) =
+        key_change::record(paths, &Command::ExpelLeft { dry_run, force }).map_err(left_failure)?;
+    let (left, node_ids) = recorded.expelled.into_iter().map(|one| (one.name, one.node_id)).unzip();
+    let mut done = LeftResult { version: 1, left, node_ids, ..LeftResult::default() };
+    done.names = done.describe(&progress.nodes);
+    Ok((done, progress))
+}
+
 /// Expels all members that have left, waits for the cluster, and prints the result. `dry_run` only lists them.
 /// The owner has shut them down, so they count as removed, and not as stolen.
 pub(super) fn expel_left(host: &Host, dry_run: bool, force: bool, json: bool) -> Result<(), Failure> {
     let paths = &host.paths;
-    let failed = |cause: base::Error| Failure::failed(format!("unable to expel the nodes that left: {cause}"));
-
     let members = members(paths).unwrap_or_default();
-    let (recorded, progress) = key_change::record(paths, &Command::ExpelLeft { dry_run, force }).map_err(failed)?;
-    let (left, node_ids) = recorded.expelled.into_iter().map(|one| (one.name, one.node_id)).unzip();
-    let mut done = LeftResult { version: 1, left, node_ids, ..LeftResult::default() };
-    done.names = done.describe(&progress.nodes);
+    let (mut done, progress) = record_left(paths, dry_run, force)?;
 
     let mut deleted = None;
     if !dry_run && !done.left.is_empty() {
         info!("expelling {}", done.names);
         info!("{}", key_change::recipients_line(&progress));
-        let changed = key_change::await_completion(paths, progress.clone()).map_err(failed)?;
+        let changed = key_change::await_completion(paths, progress.clone()).map_err(left_failure)?;
         done.key = Some(changed.key);
         done.changed = Some(changed);
 

@@ -144,7 +144,10 @@ pub fn run(words: Vec<OsString>, build: &str) -> Result<(), Failure> {
         Command::Remove(args) => remove::remove(host, &args),
         Command::Expel { reopen_despite_theft: true, .. } => expel::reopen(&host.paths),
         Command::Expel { name: Some(name), force, json, .. } => expel::expel(host, &name, force, json),
-        Command::Expel { name: None, dry_run, force, json, .. } => expel::expel_left(host, dry_run, force, json),
+        Command::Expel { name: None, dry_run, force, yes, json, .. } => {
+            let dry_run = dry_run || !(yes || expel::confirm_left(paths)?);
+            expel::expel_left(host, dry_run, force, json)
+        }
         Command::Upgrade(UpgradeArgs { confirm: Some(timeout), .. }) => upgrade::confirm(paths, timeout),
         Command::Upgrade(args) if args.now => {
             upgrade::channel::install_now(host, &args.without, args.only.as_deref(), args.yes)
