@@ -149,6 +149,15 @@ checks_the_file_as_the_command_does() {
     plug_in_again 1 cp --sparse=always "$run/used" "$run/stick" || return
     within "$generous" on_pc 1 test -e /dev/sda
 }
+keeps_a_later_change() {
+    settings if-empty "$login" 'time_zone: Europe/Berlin' | on_pc 1 node-agent config apply - || return
+    plug_in_again 1 save if-empty "$login" 'gpu: false' || return
+    gets_to_show 1 'is not used: it would undo later changes' || return
+
+    on_pc 1 grep Berlin /etc/cluster-os/node.yaml || because "the machine has lost its time zone" || return
+    plug_in_again 1 cp --sparse=always "$run/used" "$run/stick" || return
+    within "$generous" on_pc 1 test -e /dev/sda
+}
 names_an_ignored_file() {
     cp --sparse=always "$run/stick" "$run/used" || return
     plug_in_again 1 write_another_key || return
@@ -217,6 +226,7 @@ step erase-is-used-up has_used_up_erase
 step takes-a-correction takes_a_correction
 step lists-the-disks lists_the_disks
 step checks-the-file-as-the-command-does checks_the_file_as_the_command_does
+step keeps-a-later-change keeps_a_later_change
 step names-an-ignored-file names_an_ignored_file
 step spares-a-second-pc spares_a_second_pc
 step the-firmware-refuses the_firmware_refuses

@@ -6,6 +6,7 @@ use serde_json::Value;
 use sha2::{Digest, Sha256};
 
 use super::repair::Machine;
+use base::bail;
 use config::install::{Install, Permission};
 use config::{NodeYaml, tree};
 
@@ -41,21 +42,28 @@ impl Record {
 }
 
 /// Checks a corrected file as a repair file. Its `node_name` must name this machine: a file with another name may be
-/// meant for the next PC.
+/// meant for the next PC. The machine's `present` file must still be the one that `record` describes, since the
+/// correction would undo every later change.
 ///
 /// # Errors
 /// The cause and the remedy.
-pub fn accepts_correction(machine: &Machine, content: &[u8]) -> base::Result<()> {
+pub fn accepts_correction(machine: &Machine, record: &Record, present: &[u8], content: &[u8]) -> base::Result<()> {
     let own = machine.names.first().map_or("NAME", String::as_str);
     match NodeYaml::parse(content).config.discovery.node_name {
         Some(name) if !machine.has_name(&name) => {
-            Err(format!("its node_name is {name}; to use it for this machine, save it as repair-{own}.yaml").into())
+            bail!("its node_name is {name}; to use it for this machine, save it as repair-{own}.yaml")
         }
-        None if machine.is_named => {
-            Err(format!("it lacks node_name: {own}; add that, or save it as repair-{own}.yaml").into())
-        }
-        _ => machine.accepts_content(content),
+        None if machine.is_named => bail!("it lacks node_name: {own}; add that, or save it as repair-{own}.yaml"),
+        _ => machine.accepts_content(content)?,
     }
+
+    // A machine without a key has been reset, or has never been set up.
+    let has_own_settings =
+        !machine.keys.is_empty() && settings(present).is_some_and(|it| Some(it) != settings(content));
+    if has_own_settings && record.is_outdated(present) {
+        bail!("it would undo later changes of this machine's node.yaml; to accept that, save it as repair-{own}.yaml");
+    }
+    Ok(())
 }
 
 /// The file whose `install` takes only an empty disk; `None` if it does not erase. All other bytes stay.
@@ -162,7 +170,27 @@ mod tests {
     }
 
     #[test]
+    fn a_correction_undoes_no_later_change() {
+        let installed = file("gpu: true");
+        let record = Record::new("a".to_owned(), &installed);
+        let mut machine = Machine::default();
+        machine.learn(&NodeYaml::parse(&installed).config);
+        let edited = file("gpu: true\ntime_zone: UTC");
+        let corrected = file("gpu: false");
+
+        let message = accepts_correction(&machine, &record, &edited, &corrected).unwrap_err().to_string();
+        assert!(message.starts_with("it would undo later changes"), "{message}");
+
+        for present in [&file("# a comment\ngpu: true"), &corrected, &file("roles: {")] {
+            assert_eq!(accepts_correction(&machine, &record, present, &corrected), Ok(()));
+        }
+        assert_eq!(accepts_correction(&Machine::default(), &record, b"gpu: true", &corrected), Ok(()));
+    }
+
+    #[test]
     fn a_correction_needs_the_key_and_no_other_name() {
+        let record = Record::new("a".to_owned(), &file(""));
+        let accepts_correction = |machine, content: &[u8]| accepts_correction(machine, &record, &file(""), content);
         let mut machine = Machine::default();
         machine.learn(&NodeYaml::parse(&file("discovery: {node_name: pc1}")).config);
 

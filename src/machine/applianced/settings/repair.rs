@@ -19,7 +19,7 @@ use node::state::keyring;
 use node::{Paths, files};
 use upkeep::settings::change::State;
 use upkeep::settings::repair::{self, Machine};
-use upkeep::settings::stick::{accepts_correction, without_erase};
+use upkeep::settings::stick::{Record, accepts_correction, without_erase};
 use upkeep::settings::store::Write;
 
 /// The name under which a repair keeps the file that it replaces.
@@ -46,11 +46,12 @@ pub fn repair(
         files.extend(correction(paths, &found, &mut warn));
         drop(found);
 
-        for File { name, target, content } in files {
+        for File { name, origin, content } in files {
+            let target = origin.target();
             let source = format!("{name} on {}", device.display());
             let subject = format!("{} on {}", if target.is_some() { &name } else { STICK_KEY }, device.display());
             let previous = Partition::open(lock, own_device).ok().and_then(|own| own.node_yaml().content.ok());
-            if let Err(cause) = check(paths, previous.as_deref(), target.as_deref(), &content) {
+            if let Err(cause) = check(paths, previous.as_deref(), &origin, &content) {
                 warn(&key_of(format!("{subject} is-not-used")), format!("{source} is not used: {cause}"));
                 continue;
             }
@@ -68,7 +69,7 @@ pub fn repair(
                 warn(&key, format!("the SSH keys of cluster.yaml still replace those of {source}: /var: {cause}"));
             }
 
-            let marked = mark_used(paths, lock, device, &name, target.as_deref());
+            let marked = mark_used(paths, lock, device, &name, target);
             let risk = if marked.is_ok() { "" } else { ", or each boot does that again" };
             let key = key_of(format!("{subject} has-replaced-node.yaml-of-this-machine"));
             warn(&key, format!("{source} has replaced node.yaml of this machine: take the stick out{risk}"));
@@ -89,7 +90,7 @@ fn replace_node_yaml(lock: &Lock, device: &Path, content: &[u8], previous: Optio
     Ok(())
 }
 
-/// Marks a file on the stick's partition `device` as used. `name` and `target` are as in [`File`].
+/// Marks a file on the stick's partition `device` as used. `target` is that of its [`Origin`].
 fn mark_used(paths: &Paths, lock: &Lock, device: &Path, name: &str, target: Option<&str>) -> io::Result<()> {
     let partition = Partition::open_writable(lock, device)?;
     // The stick's node.yaml is marked in any case. Otherwise it would undo the repair at the next boot.
@@ -100,16 +101,16 @@ fn mark_used(paths: &Paths, lock: &Lock, device: &Path, name: &str, target: Opti
     partition.sync()
 }
 
-/// Checks a file that is to replace `stored`. `target` is as in [`File`].
-fn check(paths: &Paths, stored: Option<&Vec<u8>>, target: Option<&str>, content: &[u8]) -> base::Result<()> {
+/// Checks a file that is to replace `stored`.
+fn check(paths: &Paths, stored: Option<&Vec<u8>>, origin: &Origin, content: &[u8]) -> base::Result<()> {
     let machine = machine(paths, stored);
-    match target {
-        Some(target) => machine.accepts(target, content)?,
-        None => accepts_correction(&machine, content)?,
-    }
-
     let last_good = last_good::read(paths);
     let present = last_good.as_deref().or(stored).map(Vec::as_slice).unwrap_or_default();
+    match origin {
+        Origin::RepairFile { target } => machine.accepts(target, content)?,
+        Origin::OwnStick(record) => accepts_correction(&machine, record, present, content)?,
+    }
+
     let state = State::booted_from(present, &shared_config::history(paths));
     match misfit::find_in_repair(paths, &state, content) {
         Some(cause) => Err(cause.into()),
@@ -121,9 +122,24 @@ fn check(paths: &Paths, stored: Option<&Vec<u8>>, target: Option<&str>, content:
 struct File {
     /// What the messages call it.
     name: String,
-    /// The machine in the name of a repair file; `None` for the node.yaml of this machine's own stick.
-    target: Option<String>,
+    origin: Origin,
     content: Zeroizing<Vec<u8>>,
+}
+
+enum Origin {
+    /// A repair file, with the machine in its name.
+    RepairFile { target: String },
+    /// The node.yaml of the stick that has installed this machine.
+    OwnStick(Record),
+}
+
+impl Origin {
+    fn target(&self) -> Option<&str> {
+        match self {
+            Origin::RepairFile { target } => Some(target),
+            Origin::OwnStick(_) => None,
+        }
+    }
 }
 
 /// The repair files on a partition.
@@ -132,7 +148,7 @@ fn repair_files(partition: &Partition) -> Vec<File> {
     for file in partition.list() {
         let Some(target) = repair::target(&file.name) else { continue };
         let Ok(Some(content)) = partition.read(&file.name) else { continue };
-        found.push(File { name: file.name, target: Some(target), content });
+        found.push(File { name: file.name, origin: Origin::RepairFile { target }, content });
     }
     found
 }
@@ -156,7 +172,7 @@ fn correction(paths: &Paths, partition: &Partition, warn: &mut impl FnMut(&str, 
     let content = content.ok().filter(|content| record.is_outdated(content))?;
     let edited = without_erase(&content).ok().flatten();
     let content = edited.map_or(content, Zeroizing::new);
-    Some(File { name: "the stick's node.yaml".to_owned(), target: None, content })
+    Some(File { name: "the stick's node.yaml".to_owned(), origin: Origin::OwnStick(record), content })
 }
 
 /// The names and keys of this machine, whose partition has the file `stored`.
