@@ -172,6 +172,12 @@ tunnel() {
     done
 }
 
+# Checks that a link which is deleted while no agent watches it comes back.
+deleted_link() {
+    guest 1 60 'initctl stop node-agent --wait && ip link delete wg0 && initctl start node-agent' || return
+    within "$generous" guest 1 10 "ping -c 1 -W 2 $(address 2)" || because "no tunnel: $(guest 1 10 'initctl logs node-agent')"
+}
+
 # Checks that steps of the wall clock do not disturb PID 1, whose timers use the time since boot.
 clock_jumps() {
     local to
@@ -235,6 +241,7 @@ if [ "$failed" = 0 ]; then
     check kernel-wg0 kernel_wg0
     check gossip gossip
     check tunnel tunnel
+    check deleted-link deleted_link
     check clock-jumps clock_jumps
     check renewal renewal
     check power-off-rtmin4 powers_off_by_signal 1 38

@@ -1,6 +1,6 @@
 //! The client of PID 1 for `node-agent` and `applianced`. Requests go through `initctl`, which finds PID 1 and checks
-//! that it is clusteros-init. Under another init a request fails and a query returns `None`. Only the restarts also
-//! work under systemd, for the services of Debian's package.
+//! that it is clusteros-init. Under another init a request fails and a query returns `None`. Only the restarts and one
+//! query also work under systemd, for the services of Debian's package.
 
 // This runs on a machine before PID 1, where a panic would end the boot.
 #![cfg_attr(not(test), deny(clippy::disallowed_macros, clippy::exit, clippy::expect_used, clippy::unwrap_used))]
@@ -83,6 +83,12 @@ fn parse_state(is_active: &Output) -> Option<ActiveState> {
 /// Whether a unit is [`ActiveState::Active`].
 pub fn is_active(unit: &str) -> bool {
     state(unit) == Some(ActiveState::Active)
+}
+
+/// Like [`is_active`], but under systemd it asks for the service that stands for the unit.
+pub fn is_unit_or_service_active(unit: &str) -> bool {
+    let Some(service) = systemd_service(unit) else { return is_active(unit) };
+    run(&mut systemctl("systemctl", &["is-active"], service)).is_ok()
 }
 
 /// Whether a unit is [`ActiveState::Inactive`].

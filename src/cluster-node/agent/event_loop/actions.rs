@@ -18,7 +18,7 @@ use network::probe::peer_clocks;
 use network::wg::{self, Changes, Mode, Settings};
 use node::files::writer;
 use node::state::{host_address, left, seeds, stored};
-use node::{Node, clock, underlay};
+use node::{Node, clock, supervisor, underlay};
 
 impl Agent<'_> {
     pub(super) fn handle(&mut self, event: Event) {
@@ -238,7 +238,7 @@ impl Agent<'_> {
             self.log_once(Level::Warn, format!("unable to change the peers of {interface}: {error}; trying again"));
         }
 
-        let failure = self.link.release(absent);
+        let failure = self.link.release(absent, || supervisor::is_unit_or_service_active("wg0"));
         self.handle(Event::DeviceFailed(failure));
     }
 }

@@ -26,6 +26,8 @@ pub struct Interface {
     /// Whether the device that [`Interface::release`] has closed was a kernel device. The device may fail with another
     /// error before its interface is found missing. A successful check clears the flag.
     was_kernel_device: bool,
+    /// Whether a check has ended, with or without an error.
+    has_been_checked: bool,
     /// Remaining device reads at which every peer is sent a packet, because this host may have a new address.
     wakeups_left: u8,
     prober: EndpointProber,
@@ -87,6 +89,7 @@ impl Interface {
         }
 
         self.was_kernel_device = false;
+        self.has_been_checked = true;
         Ok(observed)
     }
 
@@ -119,12 +122,14 @@ impl Interface {
         self.prober.answer().await
     }
 
-    /// Closes the device after an error. `absent` is true if the error was a missing interface.
-    pub fn release(&mut self, absent: bool) -> DeviceFailure {
+    /// Closes the device after an error. `absent` is true if the error was a missing interface. If that is missing
+    /// from the start although `unit_is_active`, it was deleted while no agent ran.
+    pub fn release(&mut self, absent: bool, unit_is_active: impl FnOnce() -> bool) -> DeviceFailure {
         let held = self.device.take();
         self.was_kernel_device |= held.as_ref().is_some_and(|device| device.mode() == Mode::Kernel);
 
-        let link_deleted = absent && self.was_kernel_device;
+        let link_deleted = absent && (self.was_kernel_device || (!self.has_been_checked && unit_is_active()));
+        self.has_been_checked = true;
         if absent {
             self.was_kernel_device = false;
         }
@@ -180,11 +185,16 @@ mod tests {
     #[test]
     fn a_kernel_link_found_missing_after_another_error_counts_as_deleted() {
         let mut link = Interface { was_kernel_device: true, ..Interface::default() };
-        assert!(!link.release(false).link_deleted);
-        assert!(link.release(true).link_deleted);
+        assert!(!link.release(false, || false).link_deleted);
+        assert!(link.release(true, || false).link_deleted);
+    }
 
-        // An interface that never existed does not count as deleted.
+    #[test]
+    fn a_link_that_is_missing_from_the_start_counts_as_deleted_only_if_its_unit_has_made_it() {
+        assert!(Interface::default().release(true, || true).link_deleted);
+
         let mut link = Interface::default();
-        assert!(!link.release(true).link_deleted);
+        assert!(!link.release(true, || false).link_deleted);
+        assert!(!link.release(true, || true).link_deleted, "the unit has made it just now");
     }
 }
