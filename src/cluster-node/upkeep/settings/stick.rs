@@ -42,12 +42,17 @@ impl Record {
 }
 
 /// Checks a corrected file as a repair file. Its `node_name` must name this machine: a file with another name may be
-/// meant for the next PC. The machine's `present` file must still be the one that `record` describes, since the
-/// correction would undo every later change.
+/// meant for the next PC. `changed` is the machine's file, if its owner has changed it since the last correction. The
+/// correction must not undo that, unless `record` shows that the stick has had those settings.
 ///
 /// # Errors
 /// The cause and the remedy.
-pub fn accepts_correction(machine: &Machine, record: &Record, present: &[u8], content: &[u8]) -> base::Result<()> {
+pub fn accepts_correction(
+    machine: &Machine,
+    record: &Record,
+    changed: Option<&[u8]>,
+    content: &[u8],
+) -> base::Result<()> {
     let own = machine.names.first().map_or("NAME", String::as_str);
     match NodeYaml::parse(content).config.discovery.node_name {
         Some(name) if !machine.has_name(&name) => {
@@ -57,13 +62,15 @@ pub fn accepts_correction(machine: &Machine, record: &Record, present: &[u8], co
         _ => machine.accepts_content(content)?,
     }
 
-    // A machine without a key has been reset, or has never been set up.
-    let has_own_settings =
-        !machine.keys.is_empty() && settings(present).is_some_and(|it| Some(it) != settings(content));
-    if has_own_settings && record.is_outdated(present) {
+    if changed.is_some_and(|present| differ(present, content) && record.is_outdated(present)) {
         bail!("it would undo later changes of this machine's node.yaml; to accept that, save it as repair-{own}.yaml");
     }
     Ok(())
+}
+
+/// Whether two files have different settings. Comments, the encoding and `install` do not count.
+pub fn differ(one: &[u8], other: &[u8]) -> bool {
+    settings(one) != settings(other)
 }
 
 /// The file whose `install` takes only an empty disk; `None` if it does not erase. All other bytes stay.
@@ -178,19 +185,19 @@ mod tests {
         let edited = file("gpu: true\ntime_zone: UTC");
         let corrected = file("gpu: false");
 
-        let message = accepts_correction(&machine, &record, &edited, &corrected).unwrap_err().to_string();
+        let message = accepts_correction(&machine, &record, Some(&edited), &corrected).unwrap_err().to_string();
         assert!(message.starts_with("it would undo later changes"), "{message}");
 
-        for present in [&file("# a comment\ngpu: true"), &corrected, &file("roles: {")] {
-            assert_eq!(accepts_correction(&machine, &record, present, &corrected), Ok(()));
+        for present in [&file("# a comment\ngpu: true"), &corrected] {
+            assert_eq!(accepts_correction(&machine, &record, Some(present), &corrected), Ok(()));
         }
-        assert_eq!(accepts_correction(&Machine::default(), &record, b"gpu: true", &corrected), Ok(()));
+        assert_eq!(accepts_correction(&machine, &record, None, &corrected), Ok(()));
     }
 
     #[test]
     fn a_correction_needs_the_key_and_no_other_name() {
         let record = Record::new("a".to_owned(), &file(""));
-        let accepts_correction = |machine, content: &[u8]| accepts_correction(machine, &record, &file(""), content);
+        let accepts_correction = |machine, content: &[u8]| accepts_correction(machine, &record, None, content);
         let mut machine = Machine::default();
         machine.learn(&NodeYaml::parse(&file("discovery: {node_name: pc1}")).config);
 

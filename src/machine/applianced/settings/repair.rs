@@ -63,6 +63,9 @@ pub fn repair(
             }
 
             rollback::keep_as_last_good(paths, &content);
+            if target.is_none() {
+                files::remove_or_warn(&change_marker(paths), "the next correction may need a repair file");
+            }
             if let Err(error) = shared_config::repair(paths, lock, &content) {
                 let key = key_of(format!("the-SSH-keys-of-cluster.yaml-still-replace-those-of {subject}"));
                 let cause = reason(&error);
@@ -108,7 +111,10 @@ fn check(paths: &Paths, stored: Option<&Vec<u8>>, origin: &Origin, content: &[u8
     let present = last_good.as_deref().or(stored).map(Vec::as_slice).unwrap_or_default();
     match origin {
         Origin::RepairFile { target } => machine.accepts(target, content)?,
-        Origin::OwnStick(record) => accepts_correction(&machine, record, present, content)?,
+        Origin::OwnStick(record) => {
+            let changed = if change_marker(paths).exists() { Some(present) } else { None };
+            accepts_correction(&machine, record, changed, content)?;
+        }
     }
 
     let state = State::booted_from(present, &shared_config::history(paths));
@@ -116,6 +122,10 @@ fn check(paths: &Paths, stored: Option<&Vec<u8>>, origin: &Origin, content: &[u8
         Some(cause) => Err(cause.into()),
         None => Ok(()),
     }
+}
+
+fn change_marker(paths: &Paths) -> PathBuf {
+    paths.resolve(Path::new(rollback::CHANGE_MARKER))
 }
 
 /// A file that may replace node.yaml.
