@@ -47,7 +47,7 @@ pub use drain::own::{EXIT_PODS_TERMINATING, drain, drain_for_upgrade, uncordon};
 pub use exposure::exposure;
 pub use host_paths::host_paths;
 pub use installation::{enabled_role, gossip_tag, is_in_cluster, is_missing, overlap};
-pub use k3s_binary::judgement::{built_in_refusal, ignored_taints, judge_settings};
+pub use k3s_binary::judgement::{built_in_refusal, ignored_taints, judge_settings, too_old_for_data};
 pub use kubeconfig::kubeconfig;
 pub use kubernetes::is_server;
 pub use leaks::{earlier_thefts, theft_findings};

@@ -1,7 +1,9 @@
 //! Validates a new node.yaml or a stored binary in advance, by the rules that a start of k3s applies.
 
+use std::path::Path;
+
 use super::release_list;
-use super::store::Store;
+use super::store::{self, Store};
 use crate::installation::{enabled_role, extra, program};
 use crate::{subprocess, transition};
 use config::k3s_binary::{Binary, K3sBinary, KEY, Source};
@@ -71,6 +73,20 @@ pub fn built_in_refusal(paths: &Paths) -> Option<Finding> {
             Some(Finding::from_message(Severity::Error, Kind::K3sBinary, key, message))
         }
         Objection::ServersFirst(_) | Objection::NeedsRestore(_) => None,
+    }
+}
+
+/// Why this node must not return to an image whose own k3s is `program`: that is too old for the data of this server.
+pub fn too_old_for_data(paths: &Paths, program: &Path) -> Option<String> {
+    if Store::new(paths).selected().is_some() || may_prepare_restore(paths) {
+        return None;
+    }
+
+    let config = config_file::read_or_warn(paths)?.config;
+    let change = transition::to(paths, &config, enabled_role(&config)?, Some(store::version(program).ok()?));
+    match judge(&change).err()? {
+        Objection::NeedsRestore(refusal) => Some(refusal.message),
+        Objection::ServersFirst(_) | Objection::Refused(_) => None,
     }
 }
 

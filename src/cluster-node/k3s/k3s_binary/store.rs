@@ -260,7 +260,7 @@ fn copy(
 }
 
 /// Executes a verified binary, to see that it is a k3s.
-fn version(binary: &Path) -> Result<Version, Fault> {
+pub(super) fn version(binary: &Path) -> Result<Version, Fault> {
     let mut command = Command::new(binary);
     subprocess::prepare_environment(command.arg("--version"));
     match run::output(&mut command, "", Instant::now() + VERSION_TIMEOUT) {

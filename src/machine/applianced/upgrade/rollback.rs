@@ -1,4 +1,5 @@
-//! `node-agent rollback`: reboots into a trial of the previous image, if that image accepts node.yaml and the units.
+//! `node-agent rollback`: reboots into a trial of the previous image, if that image accepts node.yaml and the units,
+//! and its k3s can use the data.
 
 use std::fs::{self, DirBuilder};
 use std::io::{self, Write};
@@ -24,6 +25,7 @@ use upkeep::upgrade::{Baseline, UpgradeStatus, Version, initramfs, uki};
 const PREVIOUS_ROOT: &str = "/previous-image";
 const PROGRAM: &str = "usr/bin/node-agent";
 const INITCTL: &str = "usr/bin/initctl";
+const K3S: &str = "usr/bin/k3s";
 /// The hard links of `initctl`. The archive has the content only with one of the three names.
 const INITCTL_LINKS: &str = "usr/bin/journalctl usr/bin/systemctl";
 
@@ -95,7 +97,7 @@ fn roll_back(paths: &Paths, caller: Caller) -> Result<(), Failure> {
     if let Some(content) = &content {
         // The rollback goes on if the terminal is gone.
         drop(print_text(&format!("Checking that {previous} accepts node.yaml and your units ...\n")));
-        check_configuration(paths, &esp, facts.loader(), &previous, content).map_err(refusal)?;
+        check_configuration(paths, &esp, facts.loader(), &previous, content, caller).map_err(refusal)?;
     }
 
     // An image that does not know `kernel_arguments` would write its good entry without arguments, so its trial must
@@ -139,17 +141,19 @@ fn discard_if_pending(paths: &Paths, esp: &Esp, running: &Version, version: &str
 }
 
 /// Fails with cause and remedy unless the previous image accepts the node.yaml `content`, with all its SSH keys,
-/// and the owner's units.
+/// and the owner's units. For the owner it also fails if the k3s of that image would not start.
 fn check_configuration(
     paths: &Paths,
     esp: &Esp,
     loader: BootLoader,
     previous: &Version,
     content: &[u8],
+    caller: Caller,
 ) -> base::Result<()> {
     let root = paths.resolve(Path::new(PREVIOUS_ROOT));
     let answers = unpack_programs(esp, loader, previous, &root)
         .and_then(|()| Ok((ask_for_keys(&root, content)?, unit_mistakes(paths, &root)?)));
+    let k3s_refusal = if caller == Caller::Owner { k3s::too_old_for_data(paths, &root.join(K3S)) } else { None };
     // If the removal fails, the files only take memory until the next boot.
     drop(fs::remove_dir_all(&root));
     let (keys, units_refusal) = answers.map_err(|error| {
@@ -171,6 +175,9 @@ fn check_configuration(
             "{previous} would leave out all your units; change units.d on the partition config, and type 'initctl \
              reload'. That image says: {message}"
         );
+    }
+    if let Some(message) = k3s_refusal {
+        bail!("{previous} has an older k3s, so nothing was changed: {message}");
     }
     Ok(())
 }
@@ -198,7 +205,7 @@ fn ask_for_keys(root: &Path, content: &[u8]) -> io::Result<Output> {
     Command::new(root.join(PROGRAM)).args(["config", "--ssh-keys", "--root"]).arg(root).output()
 }
 
-/// Unpacks `node-agent`, `initctl` and the units of an image into `root`. zstd verifies the whole initramfs.
+/// Unpacks `node-agent`, `initctl`, any k3s and the units of an image into `root`. zstd verifies the whole initramfs.
 fn unpack_programs(esp: &Esp, loader: BootLoader, version: &Version, root: &Path) -> io::Result<()> {
     let damaged = || io::Error::other("its initramfs does not unpack");
     let mut files = loader.image_files(version).into_iter();
@@ -208,7 +215,7 @@ fn unpack_programs(esp: &Esp, loader: BootLoader, version: &Version, root: &Path
     let initrd = initramfs::compressed_part(initrd).ok_or_else(damaged)?;
 
     DirBuilder::new().recursive(true).mode(0o700).create(root)?;
-    let wanted = format!("{PROGRAM} {INITCTL} {INITCTL_LINKS} 'etc/cluster-os/units*'");
+    let wanted = format!("{PROGRAM} {INITCTL} {INITCTL_LINKS} {K3S} 'etc/cluster-os/units*'");
     // cpio may exit before the padding of the archive, so cat reads the rest.
     let script = format!("set -o pipefail; zstd -dcq | {{ cpio -idu {wanted} && cat; }} >/dev/null 2>&1");
     let mut child = Command::new("sh").args(["-c", &script]).current_dir(root).stdin(Stdio::piped()).spawn()?;
