@@ -55,7 +55,7 @@ publish_by_name() { cp "$run/$1.upgrade" "$web/" && "$repo/images/channel" "$web
 installs_from_the_channel() {
     read_guide channel 'Install the release now' || return
     take 'upgrade --channel --now' || return
-    in_lan ssh root@10.99.0.1 "$typed --yes" </dev/null || true
+    in_lan ssh root@10.99.0.1 "${typed/--now/--now --yes}" </dev/null || true
     boots || return
     runs_image_of_day "$1"
 }
