@@ -6,7 +6,7 @@ use std::fs;
 use std::process::Stdio;
 
 use crate::machine::site::Site;
-use crate::machine::{await_connected, eventually, no_machines, release, succeeded};
+use crate::machine::{Machine, await_connected, eventually, no_machines, release, succeeded};
 use kit::need;
 
 /// The TZif file of a time zone that is always `hours` ahead of UTC.
@@ -14,6 +14,12 @@ fn zone(hours: i32) -> Vec<u8> {
     // The header's counts: no transitions, one type of local time, and four bytes of abbreviations.
     let counts = [0, 0, 0, 0, 1, 4].map(u32::to_be_bytes).concat();
     [b"TZif", &[0; 16][..], &counts, &(hours * 3600).to_be_bytes(), &[0, 0], b"XYZ\0"].concat()
+}
+
+/// The node.yaml on the partition; `None` while the machine replaces it, which on FAT takes several steps.
+fn stored(machine: &Machine) -> Option<String> {
+    let file = machine.run("cat /config/node.yaml || true");
+    if file.is_empty() { None } else { Some(file) }
 }
 
 #[test]
@@ -37,7 +43,7 @@ fn the_first_cluster_yaml_takes_over_what_the_machines_have_in_common() {
     });
     succeeded("the first version", site.share("a", &[&first.address], &file));
     for machine in &machines {
-        eventually("node.yaml no longer overrides", || !machine.run("cat /config/node.yaml").contains("Tokyo"));
+        eventually("node.yaml no longer overrides", || stored(machine).is_some_and(|it| !it.contains("Tokyo")));
     }
 
     let (code, _, err) = site.share("a", &[&first.address], &file.replace("Tokyo", "Tokio"));
@@ -55,7 +61,7 @@ fn the_first_cluster_yaml_takes_over_what_the_machines_have_in_common() {
         "{:?}",
         site.receiver.requests()
     );
-    kit::assert_contains(second.run("cat /config/node.yaml"), "2d");
+    eventually("its own setting has stayed", || stored(second).is_some_and(|it| it.contains("2d")));
 }
 
 #[test]

@@ -151,6 +151,8 @@ fn a_broken_k3s_stops_at_the_first_server_and_only_a_patch_release_goes_back() {
     // The recovery begins with a stop of k3s. The old binary then returns, but does not start until etcd is restored.
     stuck.run("initctl stop k3s --wait");
     eventually("the old k3s is in place", || stuck.run("k3s --version").contains(FIRST));
+    // The switch ends with a reload, and PID 1 refuses a request that was made for the table before.
+    eventually("the switch has ended", || !stuck.run("ls /run/appliance").contains("k3s-must-restart"));
     stuck.run("initctl start k3s");
     eventually("its start is refused", || stuck.log("k3s").contains("cannot use data that 1.35.13 has run with"));
     assert_eq!(["1.34.13", "1.35.13"].map(|version| starters(&site, version).len()), [1, 1]);
