@@ -286,7 +286,15 @@ few_starts() {
     starts_at_most 10 || return
     rm clock "$root/var/lib/cluster-os/backup.json" || return
     starts_at_most 11 || return
-    grep -x prune starts
+    grep -x prune starts || return
+
+    # A restore probes the repository once, and not for each volume.
+    computer new || return
+    replace_node || return
+    agent restore n1 --yes || return
+    rm starts || return
+    start_node || return
+    [[ $(xargs <starts) == *'list restore restore restore'* ]] || because "restic was started for: $(xargs <starts)"
 }
 
 # 0.3.0 has saved a node, restored it, and saved the successor under the same id.

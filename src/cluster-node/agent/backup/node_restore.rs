@@ -17,6 +17,7 @@ use base::text::printable;
 use base::{Context, Error};
 use cluster::membership::Command;
 use config::Config;
+use config::backup::Destination;
 use k3s_policy::Role;
 use mesh::NodeId;
 use network::report::Document;
@@ -203,11 +204,12 @@ impl Successor<'_> {
         self.seek_copy()?;
 
         let mut causes = Vec::new();
+        let mut last_source = None;
         for index in 0..self.intent.items.len() {
             // Each step works on a copy of the item, which is stored if it has changed. An item may take several steps.
             while self.intent.items[index].is_missing() {
                 let mut item = self.intent.items[index].clone();
-                let result = self.step(&mut item);
+                let result = self.step(&mut item, &mut last_source);
                 let name = volume::name(&item.target);
                 let replaces = item.replaces;
                 if self.intent.items[index] != item {
@@ -233,8 +235,9 @@ impl Successor<'_> {
         Ok(if causes.is_empty() { Progress::Next(Stage::Cluster) } else { Progress::Lacks(causes) })
     }
 
-    /// Performs the next step of an item that is missing.
-    fn step(&self, item: &mut Item) -> Result<(), Obstacle> {
+    /// Performs the next step of an item that is missing. `last_source` is where the last download came from, if that
+    /// has succeeded.
+    fn step(&self, item: &mut Item, last_source: &mut Option<Destination>) -> Result<(), Obstacle> {
         let target = self.paths.resolve(Path::new(&item.target));
         let unwritable = |error| Obstacle::Disk(failed(&target, &error));
         sources::require_disk(self.paths, self.config, &target).map_err(Obstacle::Disk)?;
@@ -263,7 +266,10 @@ impl Successor<'_> {
 
         let settings = self.settings(&item.snapshot).map_err(Obstacle::General)?;
         let restic = Restic::new(self.paths, &settings, Some(self.lock)).map_err(Obstacle::General)?;
-        restic.probe().map_err(|error| Obstacle::General(error.into()))?;
+        // Each start of restic derives its key, which takes as long as the download of a small volume.
+        if last_source.take().as_ref() != Some(&settings.backup.to) {
+            restic.probe().map_err(|error| Obstacle::General(error.into()))?;
+        }
         let download = Download { snapshot: &item.snapshot, inner: "", fetched: &fetched, target: &target };
         let cause = match download.perform(&restic, self.lock, None) {
             Ok(_) if download::is_cut(&item.snapshot, &fetched) => format!(
@@ -273,6 +279,7 @@ impl Successor<'_> {
                 volume::name(&item.target)
             ),
             Ok(warning) => {
+                *last_source = Some(settings.backup.to.clone());
                 item.state = ItemState::Fetched;
                 item.warning = warning.or(item.warning.take());
                 return Ok(());
