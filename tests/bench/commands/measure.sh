@@ -12,7 +12,7 @@ measure() {
     local TIMEFORMAT='%3R %3U %3S' times errors
     errors=$(mktemp)
     if ! times=$({ time "${@:2}" >/dev/null 2>"$errors" {samples}>&-; } 2>&1); then
-        echo "bench: error: '$1' has failed: $(head -c 1000 "$errors")"
+        echo "bench: error: '$1' has failed: $(tail -c 1000 "$errors")"
         exit 1
     fi
     rm "$errors"

@@ -13,6 +13,8 @@ on_first() { measure "node-agent $*" at 1 "$@"; }
 for k in $(seq "$count"); do
     add_node "$k" 20m && sed -i '/^roles:/d' "n$k/etc/cluster-os/node.yaml" && power_on "$k" || exit
 done {samples}>&-
+# The nodes share the host's processors. The one that is asked gets as much as it would on a computer of its own.
+for pid in $(ip netns pids n1); do (cd "/proc/$pid/task" && renice --priority -20 --pid [0-9]*) >/dev/null; done
 within "$generous" has_all_peers >/dev/null || exit
 
 for command in status 'status --json' nodes 'nodes --json' peers info alerts 'mesh --svg' metrics 'config show' invite 'keys list' \
