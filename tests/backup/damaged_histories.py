@@ -4,7 +4,7 @@ One computer at a time has the name n1. The damage hits a source, a run, each ki
 connection, or the destination as a whole. Plain restic is the oracle:
 
 - A file that it can restore before one of our commands, it can restore afterwards, unless the file's age has passed.
-- A restore brings each file of the last sound night of its volume and of the later ones, or names a backup that has it.
+- A restore brings each file of the last sound night and of the later ones, or names a backup that has it.
 - No second computer is reported.
 """
 
@@ -93,8 +93,8 @@ class History:
         self.oracle = Oracle()
         self.day = datetime.date.today() - datetime.timedelta(days=330)
         self.computers = 0
-        # The days on which a run has saved every file of a claim.
-        self.sound_days = {claim: set() for claim in CLAIMS}
+        # The days on which a run has saved every file.
+        self.sound_days = set()
         self.is_damaged = False
         self.copies = []
 
@@ -124,12 +124,8 @@ class History:
         require_kept(before, self.oracle.snapshots())
         assert "another computer" not in succeeds("backup", "status"), "a second computer is reported"
 
-        is_sound = result.returncode == 0 or "the files are saved" in result.stdout
-        for claim in CLAIMS:
-            # An unreadable file harms only its own volume.
-            is_spared = runner == WITHOUT_OVERRIDE and re.search(f"saved default/{claim}: .*, complete", result.stdout)
-            if is_sound or is_spared:
-                self.sound_days[claim].add(str(self.day))
+        if result.returncode == 0 or "the files are saved" in result.stdout:
+            self.sound_days.add(str(self.day))
         return result
 
     def break_connections(self, command):
@@ -137,7 +133,7 @@ class History:
 
     def require_brought(self, claim, before, said):
         copies = [it for it in before if it.source == claim and it.files]
-        last_sound = max((it.day for it in copies if it.day in self.sound_days[claim]), default="")
+        last_sound = max((it.day for it in copies if it.day in self.sound_days), default="")
         wanted = {name for it in copies if it.day >= last_sound for name in it.files}
 
         named = [it for it in copies if it.id[:8] in said]
