@@ -4,7 +4,7 @@ One computer at a time has the name n1. The damage hits a source, a run, each ki
 connection, or the destination as a whole. Plain restic is the oracle:
 
 - A file that it can restore before one of our commands, it can restore afterwards, unless the file's age has passed.
-- A restore brings each file of the last sound night and of the later ones, or names a backup that has it.
+- A restore brings each file of its volume's last sound night and of the later ones, or names a backup that has it.
 - No second computer is reported.
 """
 
@@ -93,8 +93,8 @@ class History:
         self.oracle = Oracle()
         self.day = datetime.date.today() - datetime.timedelta(days=330)
         self.computers = 0
-        # The days on which a run has saved every file.
-        self.sound_days = set()
+        # The days on which a run has saved every file of a claim.
+        self.sound_days = {claim: set() for claim in CLAIMS}
         self.is_damaged = False
         self.copies = []
 
@@ -121,11 +121,16 @@ class History:
         before = self.oracle.snapshots()
         result = agent("backup", "now", runner=runner)
         print(f"  {self.day}: {result.returncode} {result.stdout.splitlines()[-1:]}")
-        require_kept(before, self.oracle.snapshots())
+        after = self.oracle.snapshots()
+        require_kept(before, after)
         assert "another computer" not in succeeds("backup", "status"), "a second computer is reported"
 
-        if result.returncode == 0 or "the files are saved" in result.stdout:
-            self.sound_days.add(str(self.day))
+        for claim in CLAIMS:
+            # A run that fails at one volume may have saved the other.
+            files = {it.name for it in volume(claim).iterdir()}
+            is_saved = any(it.is_whole and it.files == files for it in after)
+            if is_saved or result.returncode == 0 or "the files are saved" in result.stdout:
+                self.sound_days[claim].add(str(self.day))
         return result
 
     def break_connections(self, command):
@@ -133,7 +138,7 @@ class History:
 
     def require_brought(self, claim, before, said):
         copies = [it for it in before if it.source == claim and it.files]
-        last_sound = max((it.day for it in copies if it.day in self.sound_days), default="")
+        last_sound = max((it.day for it in copies if it.day in self.sound_days[claim]), default="")
         wanted = {name for it in copies if it.day >= last_sound for name in it.files}
 
         named = [it for it in copies if it.id[:8] in said]
