@@ -64,7 +64,7 @@ stop_loses_no_request() {
     lab stop "$1" &&
         within 30 has_lines "$log" $(($(wc -l <"$log") + 100)) || status=1
     end_jobs "$client"
-    sort "$log" | uniq -c
+    uniq -c "$log"
     [ "$status" = 0 ] || because "the stop has failed, or a request hangs" || return
     ! grep -qv '^ok$' "$log" || because "requests were lost"
 }
