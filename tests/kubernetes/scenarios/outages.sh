@@ -136,8 +136,9 @@ restart_kubelet() {
     on 2 systemctl restart --no-block k3s
 }
 
+# kubelet refuses to start if its threshold and the reserved memory add up to more than the node has.
 pressure_is_named() {
-    restart_kubelet 'evictionHard: {nodefs.available: 99.9%, memory.available: 99.9%}' || return
+    restart_kubelet 'evictionHard: {nodefs.available: 99.9%, memory.available: 99.9%}' 'systemReserved: {memory: "0"}' || return
     both_say 2 'DiskPressure.*MemoryPressure' || return
     fails_status_check 2
 }
