@@ -71,6 +71,11 @@ all_answer() {
     done <<<"$pods"
 }
 
+# `three_answer ADDRESS COMMAND...` succeeds if three pods answer 30 requests from the shell that COMMAND starts.
+three_answer() {
+    [ "$("${@:2}" sh -c "for i in \$(seq 30); do timeout 5 wget -q -O - http://$1/ || exit; done" | sort -u | wc -l)" = 3 ]
+}
+
 # `agent_prints K COMMAND PATTERN` prints the matching lines of `node-agent COMMAND` on node K, and fails if there is none.
 agent_prints() { grep -E "$3" <<<"$(on "$1" node-agent "$2" 2>&1)"; }
 

@@ -28,11 +28,6 @@ pod_to_pod() {
     [ $(($(received_by_wg0 2) - before)) -gt 1000000 ] || because "the bytes did not pass wg0"
 }
 
-# `three_answer ADDRESS COMMAND...` succeeds if three pods answer 30 requests from the shell that COMMAND starts.
-three_answer() {
-    [ "$("${@:2}" sh -c "for i in \$(seq 30); do timeout 5 wget -q -O - http://$1/ || exit; done" | sort -u | wc -l)" = 3 ]
-}
-
 service_across_nodes() {
     local address k
     address=$(service_address web)

@@ -56,10 +56,12 @@ has_lines() { [ "$(wc -l <"$1")" -ge "$2" ]; }
 
 # `stop_loses_no_request K` sends requests from node3 until 100 of them have followed the stop of node K.
 stop_loses_no_request() {
-    local client log=$checks/requests status=0
+    local address client log=$checks/requests status=0
     kube rollout status daemonset/web-all --timeout=120s || return
-    eventually "$generous" all_answer 3 web-all || return
-    nsenter -t "$(pid1 3)" -n "$bed_sources/requests.pl" "$(service_address web-all)" >"$log" &
+    address=$(service_address web-all) || return
+    # After an outage of the API, kube-proxy's watches back off for up to a minute, and it knows no new endpoint until then.
+    eventually "$generous" three_answer "$address" on 3 || because "node3 does not reach all three pods" || return
+    nsenter -t "$(pid1 3)" -n "$bed_sources/requests.pl" "$address" >"$log" &
     client=$!
     lab stop "$1" &&
         within 30 has_lines "$log" $(($(wc -l <"$log") + 100)) || status=1
