@@ -71,6 +71,8 @@ EXPORT { Export_Id = 1; Path = "$run/export"; Pseudo = /export; Access_Type = RW
 END
 
     power_on_with_kubelet || return
+    # The router starts beside the machine, and may be the later of the two.
+    within "$generous" test -e "$run/node0/pid" || return
 
     server ganesha.nfsd -F -f "$run/ganesha.conf" -L "$run/ganesha.log" -p /run/ganesha.pid >"$run/servers.log" 2>&1 &
     server tgtd --foreground --iscsi portal=10.99.0.254:3260 >>"$run/servers.log" 2>&1 &
