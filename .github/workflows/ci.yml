@@ -12,7 +12,7 @@ jobs:
     timeout-minutes: 60
     # The tests need Debian, and make namespaces and containers of their own. Their overlays cannot be on overlayfs.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init
       volumes: [/tmp, /var/tmp, /var/lib, "/usr/local/lib/android:/unused/android", "/usr/share/dotnet:/unused/dotnet", "/lib/modules:/runner/lib/modules:ro"]
     strategy:

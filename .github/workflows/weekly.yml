@@ -12,7 +12,7 @@ jobs:
   release:
     runs-on: ubuntu-24.04
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init
       volumes: [/tmp, /var/tmp, /var/lib, "/usr/local/lib/android:/unused/android", "/usr/share/dotnet:/unused/dotnet", "/lib/modules:/runner/lib/modules:ro"]
     strategy:
@@ -32,7 +32,7 @@ jobs:
   weekly:
     runs-on: ubuntu-24.04
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init
       volumes: [/tmp, /var/tmp, /var/lib, "/usr/local/lib/android:/unused/android", "/usr/share/dotnet:/unused/dotnet", "/lib/modules:/runner/lib/modules:ro"]
     strategy:
@@ -58,7 +58,7 @@ jobs:
       - uses: actions/checkout@v7
         with: { persist-credentials: false }
       - run: >-
-          docker run --rm --volume "$PWD:/repo" --workdir /repo rust:1.95-bookworm
+          docker run --rm --volume "$PWD:/repo" --workdir /repo rust:1.100-bookworm
           sh -ec 'tests/backup/programs.sh; cargo build --locked --release --bins'
       # Above 85 %, a full disk is a finding.
       - run: sudo rm -rf /usr/local/lib/android /usr/share/dotnet
@@ -72,7 +72,7 @@ jobs:
 
   advisories:
     runs-on: ubuntu-24.04
-    container: rust:1.95-bookworm
+    container: rust:1.100-bookworm
     steps:
       - uses: actions/checkout@v7
         with: { persist-credentials: false }
@@ -84,7 +84,7 @@ jobs:
     needs: [ci, release, k3s]
     if: github.ref == 'refs/heads/main'
     runs-on: ubuntu-24.04
-    container: { image: "rust:1.95-trixie", options: --privileged --init }
+    container: { image: "rust:1.100-trixie", options: --privileged --init }
     concurrency: publish
     permissions:
       contents: write

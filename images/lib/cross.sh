@@ -19,7 +19,7 @@ machine_of() {
 has_target() { compgen -G "$(rustc --print target-libdir --target "$1")/libstd-*" >/dev/null; }
 
 # `how_to_add_targets TRIPLE...` prints the advice for a Rust that lacks these targets. It ends with a command for this
-# host. Debian's Rust has no rustup, and host.sh prefers a Rust that rustup has installed beside it.
+# host. A distribution's Rust has no rustup, and host.sh prefers a Rust that rustup has installed beside it.
 how_to_add_targets() {
     if command -v rustup >/dev/null; then
         echo "run: rustup target add $*"
@@ -30,6 +30,13 @@ how_to_add_targets() {
     [[ $(id -u) == 0 && -z ${SUDO_USER:-} ]] || sudo='sudo '
     command -v curl >/dev/null || get_curl="${sudo}apt-get install -y curl ca-certificates && "
     echo "to get rustup's Rust, run: ${get_curl}curl --fail https://sh.rustup.rs | sh -s -- -y --target $*"
+}
+
+# `require_targets TRIPLE...` exits with an error unless Rust can build for each. One command adds all that it lacks.
+require_targets() {
+    local triple lacking=()
+    for triple; do has_target "$triple" || lacking+=("$triple"); done
+    [ "${#lacking[@]}" = 0 ] || fail "unable to build: Rust lacks ${lacking[*]}; $(how_to_add_targets "${lacking[@]}")"
 }
 
 # `check_programs ARCH DIR` exits with an error unless the programs in DIR are for ARCH, by the field e_machine of ELF.
@@ -121,41 +128,15 @@ unpack_system() {
     echo "$*" >"$directory/packages"
 }
 
-# `debian_rust ARCH` unpacks Debian's newest compiler with its standard library for ARCH, and sets RUSTC to it. A
-# standard library works only with the compiler that has built it.
-debian_rust() {
-    local rust=$cross/rust-$1 libraries
-    if [ ! -x "$rust/rustc" ]; then
-        (apt_for "$1" && apt-cache "${apt_options[@]}" show libstd-rust-web-dev >/dev/null 2>&1) ||
-            fail "unable to build for $1: neither this Rust nor Debian has its standard library; $(how_to_add_targets "$triple")"
-        (apt_for "$1" && unpack "$rust/std" libstd-rust-web-dev) || exit
-        (
-            apt_for "$host_arch"
-            mapfile -t libraries < <(missing_libraries rustc-web | grep -E '^lib(std-rust|llvm|z3|edit|xml2|icu|bsd|md)')
-            unpack "$rust/compiler" rustc-web "${libraries[@]}"
-        ) || exit
-        mv "$rust/std/usr/lib/rustlib/$triple" "$rust/compiler/usr/lib/rustlib/" || exit
-        # dash would drop the variables with a hyphen in their name, such as CARGO_BIN_EXE_node-agent.
-        # shellcheck disable=SC2016 # the wrapper expands them
-        printf '#!/bin/bash\nusr=${0%%/*}/compiler/usr\nLD_LIBRARY_PATH=$usr/lib/%s-linux-gnu exec "$usr/bin/rustc" --sysroot "$usr" "$@"\n' \
-            "$(uname -m)" >"$rust/new"
-        install -m 755 "$rust/new" "$rust/rustc"
-    fi
-    export RUSTC=$rust/rustc
-}
-
-# `rust_for ARCH` calls `debian_rust` if the host's Rust cannot build for $triple.
-rust_for() { has_target "$triple" || debian_rust "$1"; }
-
 # `cross_cargo ARCH COMMAND ARGUMENT...` runs a command of cargo for ARCH. The results are in $cross/TRIPLE.
 cross_cargo() (
     machine=$(machine_of "$1") || exit
     triple=$machine-unknown-linux-gnu linker=$machine-linux-gnu-gcc
+    require_targets "$triple"
     mkdir -p "$cross"
     alone "$cross"
     install_packages "${linker_packages[@]}" "$linker:gcc-${machine/_/-}-linux-gnu" \
         "/usr/$machine-linux-gnu/lib/libc.a:libc6-dev-$1-cross"
-    rust_for "$1"
     cd "$repo" || exit
     env "CARGO_TARGET_$(tr a-z- A-Z_ <<<"$triple")_LINKER=$linker" CARGO_TARGET_DIR="$cross" \
         cargo "$2" --target "$triple" "${@:3}" 8>&- || fail "unable to build: cargo failed; its messages are above"

@@ -5,7 +5,7 @@
 PATH=$PATH:/usr/sbin:/sbin
 
 # Under sudo, the scripts use the Rust toolchain that rustup has installed in the invoking user's home. A cargo that is
-# already in PATH takes precedence, except Debian's, which may be too old.
+# already in PATH takes precedence, except Debian's, which is too old.
 export HOME=${HOME:-/root}
 caller=$HOME
 if [ -n "${SUDO_USER:-}" ]; then
@@ -26,15 +26,11 @@ found=$(command -v cargo || true)
 if [ -d "$caller/.rustup" ]; then export RUSTUP_HOME=${RUSTUP_HOME:-$caller/.rustup}; fi
 unset found caller
 
-# How a user gets a Rust that builds this project, in words that can be typed on Debian and elsewhere.
-rust_advice='get it from https://rustup.rs'
-! grep -qsx ID=debian /etc/os-release || rust_advice="run 'apt-get install cargo-web' as root, or $rust_advice"
-
 # `require_rust REPOSITORY` calls `fail` unless cargo is installed, with a compiler that is new enough.
 require_rust() {
     local oldest present
     oldest=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' "$1/Cargo.toml")
-    command -v cargo >/dev/null || fail "unable to build: there is no cargo here, and Rust $oldest or later is needed; $rust_advice"
+    command -v cargo >/dev/null || fail "unable to build: there is no cargo here, and Rust $oldest or later is needed; get it from https://rustup.rs"
 
     present=$(rustc --version | cut -d ' ' -f 2) || true
     [[ $present == [0-9]* ]] || fail "unable to build: rustc does not run; with rustup, run 'rustup default stable'"
@@ -42,7 +38,7 @@ require_rust() {
     if [ -x "$(dirname "$(command -v cargo)")/rustup" ]; then
         fail "unable to build: Rust $oldest or later is needed, and this is $present; run 'rustup update stable'"
     fi
-    fail "unable to build: Rust $oldest or later is needed, and this is $present; $rust_advice"
+    fail "unable to build: Rust $oldest or later is needed, and this is $present; get it from https://rustup.rs"
 }
 
 # `give_back REPOSITORY` changes the owner of the files in target/ to the repository's owner after a build under sudo,

@@ -37,11 +37,7 @@ write_rust_licence() {
             printf 'The standard library of Rust %s, copyright The Rust Project Contributors: MIT OR Apache-2.0\n\n' "$version"
             cat /usr/share/common-licenses/Apache-2.0
         } >"$1/rust-std-$version-LICENSE"
-        # Debian's compiler, which cross.sh has unpacked, has the notices in its copyright file.
-        for notices in "$repo"/target/cross/rust-*/compiler/usr/share/doc/"libstd-rust-web-${version%.*}"/copyright; do
-            [ ! -e "$notices" ] || install -m 644 "$notices" "$1/rust-std-$version-COPYRIGHT"
-        done
-        # rustup also installs the notices of the crates within that library.
+        # rustup installs the notices of the crates within that library.
         [[ $(rustc --version 2>/dev/null) == "rustc $version "* ]] || continue
         notices=$(rustc --print sysroot)/share/doc/rust/COPYRIGHT-library.html
         [ ! -e "$notices" ] || install -m 644 "$notices" "$1/rust-std-$version-COPYRIGHT.html"

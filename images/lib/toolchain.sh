@@ -52,12 +52,12 @@ prepare_toolchain() {
     machine=$(machine_of "$arch")
     triple=$machine-unknown-linux-gnu
     require_rust "$repo"
+    require_targets "$triple"
     # The host's compiler links only what runs during the build.
     install_packages "${linker_packages[@]}" "$debian_keyring:debian-archive-keyring"
 
     mkdir -p "$directory" "$cross"
     alone "$cross"
-    rust_for "$arch"
     fetch_toolchain "$directory"
     wrap_toolchain "$directory"
 }
@@ -66,7 +66,7 @@ prepare_toolchain() {
 # for amd64. It exits with an error if an empty program does not link at all.
 links_with_lld() {
     local command
-    command=$("${RUSTC:-rustc}" --target "$triple" "$@" --print link-args -o "$directory/empty" - <<<'fn main() {}') ||
+    command=$(rustc --target "$triple" "$@" --print link-args -o "$directory/empty" - <<<'fn main() {}') ||
         fail "unable to build: rustc cannot link a program for $triple; its messages are above"
     [[ $command == *-fuse-ld=lld* ]]
 }

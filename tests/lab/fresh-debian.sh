@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Types the README's commands, as they stand, on a minimal Debian 13 that has only what the README asks for. An ordinary
-# user with sudo types them, in a home of mode 700. It needs root, debootstrap, and a network for apt and cargo.
+# user with sudo types them, in a home of mode 700. It needs root, debootstrap, and a network for apt, rustup and cargo.
 #
 #   tests/lab/fresh-debian.sh
 #
@@ -97,8 +97,8 @@ type_line_with() {
 prerequisites() {
     read_guide ../../README Install
     follow 'apt-get install' as_owner || return
-    ! as_owner sh -c 'command -v rustup || command -v micromamba' ||
-        because "the system has more than Debian's Rust" || return
+    follow 'rustup default' as_owner || return
+    ! as_owner sh -c 'command -v micromamba' || because "the system has more than the README asks for" || return
     echo "# $(as_owner rustc --version)" >&3
 }
 

@@ -144,8 +144,7 @@ the_job_can_publish() {
 # `advice_helps PROGRAM...` types the command with which the refusal ends, on a host with these programs of Rust.
 advice_helps() {
     new_host "$@" || return
-    in_copy "$scratch/rust/rustup" target add {x86_64,aarch64}-unknown-linux-gnu || return
-    stops_before_compiling 'unable to build for musl' images/release || return
+    stops_before_compiling 'Rust lacks' images/release || return
     in_copy bash -e -o pipefail -c "${said##*run: }" &&
         [ -z "$said" ] ||
         because "the advice fails: $said" || return
@@ -160,7 +159,7 @@ rust_is_checked() {
         stops_before_compiling 'no cargo' $command || return
         new_complete_host || return
         # shellcheck disable=SC2086 # the command is split into its words
-        stops_before_compiling 'this is 1.85.0' RUST_VERSION=1.85.0 $command || return
+        stops_before_compiling 'this is 1.99.0' RUST_VERSION=1.99.0 $command || return
     done
 }
 
@@ -215,7 +214,7 @@ check the-copy prepare
 if [ "$failed" = 0 ]; then
     check the-job-can-publish the_job_can_publish
     check advice-with-rustup advice_helps cargo rustc rustup
-    check advice-with-debians-rust advice_helps cargo rustc
+    check advice-without-rustup advice_helps cargo rustc
     check rust-is-checked-first rust_is_checked
     check settings-are-checked-first settings_are_checked
     check another-key-needs-a-deletion another_key_needs_a_deletion

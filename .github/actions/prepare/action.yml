@@ -18,6 +18,8 @@ runs:
           modprobe --dirname /runner br_netfilter
         fi
       shell: bash
+    - run: rustup target add x86_64-unknown-linux-musl aarch64-unknown-linux-gnu aarch64-unknown-linux-musl
+      shell: bash
     - uses: mamba-org/setup-micromamba@v3
       with:
         init-shell: none

@@ -59,12 +59,9 @@ pub fn parse(name: &str) -> Option<Signal> {
     if let Some((_, number)) = SIGNALS.iter().find(|(known, _)| *known == bare) {
         return Some(Signal(*number));
     }
-    let number = if let Some(after_min) = bare.strip_prefix("RTMIN") {
-        RTMIN + offset(after_min, '+')?
-    } else if let Some(after_max) = bare.strip_prefix("RTMAX") {
-        RTMAX - offset(after_max, '-')?
-    } else {
-        return None;
+    let number = match bare.strip_prefix("RTMIN") {
+        Some(after_min) => RTMIN + offset(after_min, '+')?,
+        None => RTMAX - offset(bare.strip_prefix("RTMAX")?, '-')?,
     };
     (RTMIN..=RTMAX).contains(&number).then_some(Signal(number))
 }

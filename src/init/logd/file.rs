@@ -209,7 +209,7 @@ impl LogFile {
     /// Opens the file. If its last line has no newline, because power was lost, ends that line first.
     fn open_at_line_start(&self) -> io::Result<File> {
         let mut file = self.open()?;
-        let mut last = [b'\n'];
+        let mut last = *b"\n";
         if let Some(end) = file.metadata()?.len().checked_sub(1) {
             file.read_exact_at(&mut last, end)?;
         }

@@ -101,8 +101,8 @@ fn entry(variables: &Variables, number: u16) -> Option<&[u8]> {
 }
 
 fn numbers(variables: &Variables, name: &str) -> Vec<u16> {
-    let pairs = variables.get(name).into_iter().flat_map(|value| value.chunks_exact(2));
-    pairs.filter_map(|pair| Some(u16::from_le_bytes(*pair.first_chunk()?))).collect()
+    let pairs = variables.get(name).into_iter().flat_map(|value| value.as_chunks().0);
+    pairs.copied().map(u16::from_le_bytes).collect()
 }
 
 /// An `EFI_LOAD_OPTION`. Its path begins with the partition, so the firmware finds the disk at any port.

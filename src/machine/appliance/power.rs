@@ -107,7 +107,7 @@ pub fn has_power_key(bitmap: &str) -> bool {
 /// Whether the bytes that were read from an event device contain a press of the power key.
 pub fn is_power_press(events: &[u8]) -> bool {
     let press = [EV_KEY.to_ne_bytes().as_slice(), &KEY_POWER.to_ne_bytes(), &1_i32.to_ne_bytes()].concat();
-    events.chunks_exact(INPUT_EVENT_BYTES).any(|event| event.ends_with(&press))
+    events.as_chunks::<INPUT_EVENT_BYTES>().0.iter().any(|event| event.ends_with(&press))
 }
 
 #[cfg(test)]

@@ -84,7 +84,9 @@ impl Run {
 
         // A stamp has its kind in the first byte, and its time in the last eight bytes.
         let mut stamps: Vec<u64> = bytes
-            .chunks_exact(STAMP_BYTES)
+            .as_chunks::<STAMP_BYTES>()
+            .0
+            .iter()
             .filter(|stamp| stamp[0] == kind as u8)
             .map(|stamp| u64::from_ne_bytes(stamp[8..].try_into().expect("eight")))
             .collect();

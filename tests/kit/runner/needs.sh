@@ -74,8 +74,12 @@ lack() {
     qemu | disk) [ "$(uname -m)" = x86_64 ] && grep -qsx ID=debian /etc/os-release || echo 'it needs Debian on amd64' ;;
     bed | micromamba) command -v micromamba >/dev/null || echo 'micromamba, which fetches servers from conda-forge, is not installed' ;;
     musl)
-        can_build_for_musl "$host_arch" ||
+        has_musl_target "$host_arch" ||
             echo "Rust cannot build for musl; $(how_to_add_targets "$(uname -m)-unknown-linux-musl")"
+        ;;
+    gcc-arm64)
+        has_target aarch64-unknown-linux-gnu && has_musl_target arm64 ||
+            echo "Rust cannot build for arm64; $(how_to_add_targets aarch64-unknown-linux-{gnu,musl})"
         ;;
     debian-root) [[ $PWD != /run/* ]] || echo 'its containers mount over /run; clone into another directory' ;;
     history) git cat-file -e "$(commit_of 0.1.0a)^{commit}" 2>/dev/null || echo 'it needs a clone with the whole history' ;;

@@ -155,7 +155,7 @@ impl PidText {
     fn new(name: &str) -> PidText {
         let mut text = [0; 26];
         let name_length = name.len().min(14);
-        let letters = name.bytes().take(name_length).chain([b'=']);
+        let letters = name.bytes().take(name_length).chain(*b"=");
         text.iter_mut().zip(letters).for_each(|(to, letter)| *to = letter);
         PidText { text, from: name_length + "=".len() }
     }
