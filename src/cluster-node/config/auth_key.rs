@@ -6,8 +6,8 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
+use blake2::Blake2b;
 use blake2::digest::consts::U32;
-use blake2::{Blake2b, Digest as _};
 use serde::{Serialize, Serializer};
 use sha2::{Digest, Sha256};
 use zeroize::Zeroizing;

@@ -384,6 +384,15 @@ impl<'de> Visitor<'de> for RawVisitor {
         Ok(Raw::Typed(value.into()))
     }
 
+    // JSON has no integers of this size. The digits are kept in the spelling.
+    fn visit_i128<E>(self, value: i128) -> Result<Raw, E> {
+        Ok(Raw::Typed((value as f64).into()))
+    }
+
+    fn visit_u128<E>(self, value: u128) -> Result<Raw, E> {
+        Ok(Raw::Typed((value as f64).into()))
+    }
+
     fn visit_f64<E>(self, value: f64) -> Result<Raw, E> {
         Ok(Raw::Typed(value.into()))
     }

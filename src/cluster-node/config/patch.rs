@@ -33,9 +33,30 @@ enum Style {
     /// Nothing follows the key.
     #[default]
     Empty,
-    Scalar(ScalarStyle),
+    Scalar(Spelling),
     Block,
     Flow,
+}
+
+/// How a scalar is written.
+#[derive(Clone, Copy, PartialEq)]
+enum Spelling {
+    Plain,
+    SingleQuoted,
+    DoubleQuoted,
+    /// After `|` or `>`.
+    Lines,
+}
+
+impl From<&ScalarStyle> for Spelling {
+    fn from(style: &ScalarStyle) -> Spelling {
+        match style {
+            ScalarStyle::Plain { .. } => Spelling::Plain,
+            ScalarStyle::SingleQuoted { .. } => Spelling::SingleQuoted,
+            ScalarStyle::DoubleQuoted { .. } => Spelling::DoubleQuoted,
+            _ => Spelling::Lines,
+        }
+    }
 }
 
 /// Returns `bytes` with the values `wanted`; `None` if no splices achieve that. `bytes` is not in UTF-16.
@@ -88,14 +109,13 @@ fn root(text: &str) -> Option<Item> {
         let (event, span) = event.ok()?;
         let range = span.byte_range()?;
         let style = match &event {
-            Event::Scalar(_, ScalarStyle::Plain, ..) if is_absent(text, &event, &range) => Style::Empty,
-            Event::Scalar(_, style, ..) => Style::Scalar(*style),
-            Event::Alias(_) => Style::Scalar(ScalarStyle::Plain),
-            Event::MappingStart(StructureStyle::Flow, ..) | Event::SequenceStart(StructureStyle::Flow, ..) => {
-                Style::Flow
-            }
-            Event::MappingStart(..) | Event::SequenceStart(..) => Style::Block,
-            Event::MappingEnd | Event::SequenceEnd => {
+            Event::Scalar { style: ScalarStyle::Plain { implicit: true, .. }, .. } => Style::Empty,
+            Event::Scalar { style, .. } => Style::Scalar(style.into()),
+            Event::Alias { .. } => Style::Scalar(Spelling::Plain),
+            Event::MappingStart { style: StructureStyle::Flow, .. }
+            | Event::SequenceStart { style: StructureStyle::Flow, .. } => Style::Flow,
+            Event::MappingStart { .. } | Event::SequenceStart { .. } => Style::Block,
+            Event::MappingEnd { .. } | Event::SequenceEnd { .. } => {
                 let (mut item, _) = open.pop()?;
                 item.value.end = if item.style == Style::Flow { range.start + 1 } else { item.items.last()?.value.end };
                 open.last_mut()?.0.items.push(item);
@@ -108,7 +128,7 @@ fn root(text: &str) -> Option<Item> {
         let end = text.get(..range.end)?.trim_end().len();
         let mut item = match (key.take(), &event) {
             (Some(key), _) => key,
-            (None, Event::Scalar(name, ..)) if *is_map => {
+            (None, Event::Scalar { value: name, .. }) if *is_map => {
                 let head_end = after_anchor(text, end + text.get(end..)?.find(':')? + 1)?;
                 key = Some(Item { key: Some(name.to_string()), start: range.start, head_end, ..Item::default() });
                 continue;
@@ -123,7 +143,7 @@ fn root(text: &str) -> Option<Item> {
         item.value = if style == Style::Empty { item.head_end..item.head_end } else { range.start..end };
 
         match style {
-            Style::Block | Style::Flow => open.push((item, matches!(event, Event::MappingStart(..)))),
+            Style::Block | Style::Flow => open.push((item, matches!(event, Event::MappingStart { .. }))),
             Style::Empty | Style::Scalar(_) => open.last_mut()?.0.items.push(item),
         }
     }
@@ -134,11 +154,6 @@ fn root(text: &str) -> Option<Item> {
 fn after_anchor(text: &str, at: usize) -> Option<usize> {
     let Some(name) = text.get(at..)?.trim_start_matches(' ').strip_prefix('&') else { return Some(at) };
     Some(text.len() - name.trim_start_matches(|letter: char| !letter.is_whitespace()).len())
-}
-
-/// Whether the parser has made this scalar up, for a key without a value.
-fn is_absent(text: &str, event: &Event, range: &Range<usize>) -> bool {
-    matches!(event, Event::Scalar(value, ..) if value.is_empty() || (value == "~" && text.get(range.clone()) != Some("~")))
 }
 
 /// The next splice that brings the value of `item` from `old` to `new`.
@@ -190,11 +205,11 @@ fn replacement(text: &str, item: &Item, new: &Value, is_in_flow: bool) -> Option
         (Style::Block, _) => removal(text, item, 0)?,
         (Style::Empty, _) if needs_lines => lines_after(text, item.head_end, column(text, item.start) + 2, &lines),
         (Style::Empty, _) => (item.value.clone(), format!(" {inline}")),
-        (Style::Scalar(ScalarStyle::DoubleQuoted), Value::String(_)) => (item.value.clone(), new.to_string()),
-        (Style::Scalar(ScalarStyle::SingleQuoted), Value::String(new)) if !new.contains(char::is_control) => {
+        (Style::Scalar(Spelling::DoubleQuoted), Value::String(_)) => (item.value.clone(), new.to_string()),
+        (Style::Scalar(Spelling::SingleQuoted), Value::String(new)) if !new.contains(char::is_control) => {
             (item.value.clone(), format!("'{}'", new.replace('\'', "''")))
         }
-        (Style::Scalar(style), _) if needs_lines || matches!(style, ScalarStyle::Literal | ScalarStyle::Folded) => {
+        (Style::Scalar(spelling), _) if needs_lines || spelling == Spelling::Lines => {
             (item.head_end..item.value.end, String::new())
         }
         (Style::Scalar(_) | Style::Flow, _) => (item.value.clone(), inline),

@@ -285,7 +285,7 @@ fn convert_scalar<T: DeserializeOwned>(text: &str, typed: Option<&Value>) -> Opt
     if text.trim().is_empty() {
         return None;
     }
-    serde_saphyr::from_str(text).ok()
+    serde_saphyr::from_str_with_options(text, serde_saphyr::options! { coerce_quoted_scalars: true }).ok()
 }
 
 /// Whether an unknown key of `map` may belong to a later version: it has the form of a key, and ignoring it is safe.

@@ -4,7 +4,7 @@
 use blake2::digest::Mac;
 use blake2::digest::consts::U16;
 use blake2::{Blake2s256, Blake2sMac, Digest};
-use chacha20poly1305::aead::AeadInPlace;
+use chacha20poly1305::aead::AeadInOut;
 use chacha20poly1305::{ChaCha20Poly1305, KeyInit as _, Nonce, Tag};
 use x25519_dalek::{PublicKey, StaticSecret};
 use zeroize::Zeroizing;
@@ -77,7 +77,7 @@ impl Handshake {
         }
 
         let mac_key = digest(&[MAC1, &peer.0]);
-        let mut mac = <Blake2sMac<U16> as Mac>::new(&(*mac_key).into());
+        let mut mac = Blake2sMac::<U16>::new(&(*mac_key).into());
         mac.update(&message);
         message.extend(mac.finalize().into_bytes());
         // The cookie is empty, so a peer under load does not answer.
@@ -109,9 +109,9 @@ impl Handshake {
         let [_, mixed, key] = kdf(&chain, self.psk.bytes());
         let mut hash = digest(&[&*self.hash, &public]);
         hash = digest(&[&*hash, &*mixed]);
-        let tag = Tag::from_slice(response.get(44..60)?);
+        let tag = Tag::try_from(response.get(44..60)?).ok()?;
         let cipher = ChaCha20Poly1305::new((&*key).into());
-        cipher.decrypt_in_place_detached(&Nonce::default(), &*hash, &mut [], tag).ok()
+        cipher.decrypt_inout_detached(&Nonce::default(), &*hash, [].as_mut_slice().into(), &tag).ok()
     }
 }
 
@@ -158,7 +158,7 @@ fn encrypt(key: &Hash, hash: &[u8], text: &[u8]) -> Vec<u8> {
     let mut sealed = text.to_vec();
     let cipher = ChaCha20Poly1305::new((&**key).into());
     // Encryption fails only for more than 256 GiB.
-    let tag = cipher.encrypt_in_place_detached(&Nonce::default(), hash, &mut sealed).unwrap_or_default();
+    let tag = cipher.encrypt_inout_detached(&Nonce::default(), hash, sealed.as_mut_slice().into()).unwrap_or_default();
     sealed.extend(tag);
     sealed
 }

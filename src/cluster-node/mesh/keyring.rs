@@ -5,8 +5,8 @@ use std::fmt::{self, Debug, Display, Formatter};
 use std::str::FromStr;
 
 use blake2::Blake2bMac;
-use blake2::digest::Mac;
 use blake2::digest::consts::U32;
+use blake2::digest::{KeyInit, Mac};
 use hkdf::Hkdf;
 use sha2::Sha256;
 use zeroize::Zeroizing;
@@ -120,7 +120,7 @@ impl Key {
     /// Starts the keyed BLAKE2b-256 of `message`.
     fn mac(&self, message: &[u8]) -> Blake2bMac<U32> {
         let key: Zeroizing<[u8; 64]> = self.derive(&[TAG_LABEL]);
-        let mut mac = <Blake2bMac<U32> as Mac>::new(&(*key).into());
+        let mut mac = Blake2bMac::<U32>::new(&(*key).into());
         mac.update(message);
         mac
     }

@@ -4,8 +4,8 @@
 use blake2::Blake2sMac;
 use blake2::digest::Mac;
 use blake2::digest::consts::U16;
-use chacha20poly1305::aead::AeadInPlace;
-use chacha20poly1305::{ChaCha20Poly1305, KeyInit, Nonce, Tag};
+use chacha20poly1305::aead::AeadInOut;
+use chacha20poly1305::{ChaCha20Poly1305, KeyInit, Nonce};
 use hkdf::Hkdf;
 use sha2::Sha256;
 use x25519_dalek::{PublicKey, StaticSecret};
@@ -25,7 +25,7 @@ pub fn seal(from: &Identity, to: WgKey, salt: &[u8; 32], text: &[u8]) -> Option<
     let cipher = cipher(from, to, salt, [own, to])?;
     let mut sealed = [&own.0[..], salt].concat();
     let mut body = Zeroizing::new(text.to_vec());
-    let tag = cipher.encrypt_in_place_detached(&Nonce::default(), LABEL, &mut body).ok()?;
+    let tag = cipher.encrypt_inout_detached(&Nonce::default(), LABEL, body.as_mut_slice().into()).ok()?;
     sealed.extend_from_slice(&body);
     sealed.extend(tag);
     Some(sealed)
@@ -40,7 +40,7 @@ pub fn open(to: &Identity, sealed: &[u8]) -> Option<(WgKey, Zeroizing<Vec<u8>>)>
     let from = WgKey(*from);
     let cipher = cipher(to, from, salt, [from, to.wireguard_key()])?;
     let mut text = Zeroizing::new(body.to_vec());
-    cipher.decrypt_in_place_detached(&Nonce::default(), LABEL, &mut text, Tag::from_slice(tag)).ok()?;
+    cipher.decrypt_inout_detached(&Nonce::default(), LABEL, text.as_mut_slice().into(), tag.into()).ok()?;
     Some((from, text))
 }
 
@@ -65,7 +65,7 @@ impl PairKey {
     }
 
     fn mac(&self, message: &[u8]) -> Blake2sMac<U16> {
-        <Blake2sMac<U16> as Mac>::new((&*self.0).into()).chain_update(message)
+        Blake2sMac::new((&*self.0).into()).chain_update(message)
     }
 }
 

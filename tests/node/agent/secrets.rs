@@ -115,14 +115,14 @@ fn a_bug_report_has_the_logs_of_the_owners_units_only_on_request() {
 #[test]
 fn options_of_k3s_stay_the_text_that_the_owner_wrote() {
     let yaml = "k3s:\n  server:\n    etcd-s3-bucket: 007\n    etcd-s3-folder: 1.0\n    etcd-s3-region: no\n    \
-                etcd-s3-access-key: 12345678901234567890123\n    tls-san: [1e3, 0x10, On]\n    \
+                etcd-s3-access-key: 12345678901234567890123\n    tls-san: [1e3, 0x10, 0X1F, -12345678901234567890123, On]\n    \
                 etcd-snapshot-retention: 7\n    etcd-s3: yes\n    disable-network-policy: Off\n    of-a-later-k3s: on\n";
     let expected = json!({
         "etcd-s3-bucket": "007",
         "etcd-s3-folder": "1.0",
         "etcd-s3-region": "no",
         "etcd-s3-access-key": "12345678901234567890123",
-        "tls-san": ["1e3", "0x10", "On"],
+        "tls-san": ["1e3", "0x10", "0X1F", "-12345678901234567890123", "On"],
         "etcd-snapshot-retention": 7,
         "etcd-s3": true,
         "disable-network-policy": false,

@@ -6,7 +6,6 @@ use std::net::Ipv4Addr;
 
 use clusteros_init::network::wg::{Settings, forwarding};
 use netlink_sys::Socket;
-use netlink_sys::protocols::NETLINK_ROUTE;
 use serde_json::{Value, json};
 
 use crate::cluster::{CONVERGENCE, Cluster};
@@ -160,11 +159,11 @@ fn enabling_forwarding_again_causes_no_link_event() {
     let settings = Settings { interface: "lo".to_owned(), ..node.stranger() };
     node.namespace.enter(|| {
         block_on(forwarding::enable(&settings)).expect("forwarding");
-        let mut events = Socket::new(NETLINK_ROUTE).expect("a socket");
+        let events = Socket::new(libc::NETLINK_ROUTE).expect("a socket");
         events.bind_auto().expect("an address");
         events.add_membership(libc::RTNLGRP_LINK).expect("a subscription");
         block_on(forwarding::enable(&settings)).expect("forwarding");
-        let event_bytes = events.recv(&mut Vec::with_capacity(4096), libc::MSG_DONTWAIT);
+        let event_bytes = events.recv(&mut [0; 4096], libc::MSG_DONTWAIT);
         assert!(event_bytes.is_err(), "{event_bytes:?}");
     });
 }

@@ -145,7 +145,7 @@ fn a_mesh_that_overlaps_the_host() {
                 let (connection, handle, _) = rtnetlink::new_connection().expect("rtnetlink");
                 let _connection = tokio::spawn(connection);
                 let gateway = Ipv4Addr::new(192, 0, 2, 2);
-                let route = rtnetlink::RouteMessageBuilder::<Ipv4Addr>::new()
+                let route = rtnetlink::RouteMessageBuilder::<Ipv4Addr>::new_static()
                     .destination_prefix(network, length)
                     .gateway(gateway)
                     .build();

@@ -272,7 +272,7 @@ fn a_new_route_that_shadows_a_peer_is_reported() {
                 let (connection, handle, _) = rtnetlink::new_connection().expect("rtnetlink");
                 let _connection = tokio::spawn(connection);
                 let gateway = Ipv4Addr::new(192, 0, 2, 2);
-                let message = rtnetlink::RouteMessageBuilder::<Ipv4Addr>::new();
+                let message = rtnetlink::RouteMessageBuilder::<Ipv4Addr>::new_static();
                 let message = message.destination_prefix(hidden, 24).gateway(gateway).build();
                 if add {
                     handle.route().add(message).execute().await.expect("a route");

@@ -220,7 +220,7 @@ fn bridge(node: &Node, address: &str, prefix: u8) {
             handle.link().add(LinkBridge::new("docker0").up().build()).execute().await.expect("a bridge");
             let link = Links::open().expect("rtnetlink").find("docker0").await.expect("links").expect("the bridge");
             let address = address.parse().expect("an address");
-            handle.address().add(link.index, address, prefix).execute().await.expect("its address");
+            handle.address().add_ip(link.index, address, prefix).execute().await.expect("its address");
         });
     });
 }

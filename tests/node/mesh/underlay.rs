@@ -1,5 +1,6 @@
 //! Tests nodes on unusual networks: with a small MTU, with only IPv6, without a default route, and behind a DNS name.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::net::{IpAddr, UdpSocket};
 
@@ -13,6 +14,7 @@ use crate::roaming::try_members;
 use crate::router::await_connected;
 use crate::running_node::RunningNode;
 use kit::need;
+use kit::network::no_network;
 use kit::{EVENTUALLY, wait_until};
 
 /// Two nodes at the ends of a wire, at 192.0.2.1 and 192.0.2.2, without a default route.
@@ -205,5 +207,28 @@ fn an_invitation_has_both_versions_of_ip() {
     wait_until("both addresses", EVENTUALLY, || {
         let invitation = one.cli(&["invite", "--env"]).1;
         invitation.contains("192.0.2.1:7946,[2001:db8::1]:7946")
+    });
+}
+
+/// The kernel sends a long table in parts, and interrupts the dump if the table changes between two of them.
+#[test]
+fn addresses_are_read_while_others_change() {
+    need!(no_network());
+
+    let address = |number: u32| IpAddr::V4((0x0a09_0000 + number).into());
+    let [node, _other] = pair(["", ""]);
+    change_wire(&node, async |links, wire| {
+        for number in 0..1000 {
+            links.add_address(wire, address(number), 32).await?;
+        }
+
+        let writer = Links::open()?;
+        for number in 1000..1010 {
+            let (found, added) = tokio::join!(links.every_address(), writer.add_address(wire, address(number), 32));
+            added?;
+            let found: BTreeSet<IpAddr> = found?.iter().map(|assigned| assigned.address).collect();
+            assert!((0..number).all(|earlier| found.contains(&address(earlier))));
+        }
+        Ok(())
     });
 }

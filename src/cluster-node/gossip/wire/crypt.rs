@@ -5,7 +5,7 @@ use std::fmt;
 
 use aes::Aes192;
 use aes_gcm::aead::consts::U12;
-use aes_gcm::aead::{AeadInPlace, Nonce, Tag};
+use aes_gcm::aead::{AeadInOut, Nonce, Tag};
 use aes_gcm::{Aes128Gcm, Aes256Gcm, AesGcm, KeyInit};
 use base64::engine::general_purpose::{GeneralPurpose, GeneralPurposeConfig, STANDARD};
 use base64::{Engine, alphabet};
@@ -116,9 +116,9 @@ impl Cipher {
     fn encrypt(&self, nonce: [u8; NONCE_BYTES], aad: &[u8], buffer: &mut [u8]) -> Option<[u8; TAG_BYTES]> {
         let nonce: Nonce<Aes256Gcm> = nonce.into();
         let tag = match self {
-            Cipher::Aes128(cipher) => cipher.encrypt_in_place_detached(&nonce, aad, buffer),
-            Cipher::Aes192(cipher) => cipher.encrypt_in_place_detached(&nonce, aad, buffer),
-            Cipher::Aes256(cipher) => cipher.encrypt_in_place_detached(&nonce, aad, buffer),
+            Cipher::Aes128(cipher) => cipher.encrypt_inout_detached(&nonce, aad, buffer.into()),
+            Cipher::Aes192(cipher) => cipher.encrypt_inout_detached(&nonce, aad, buffer.into()),
+            Cipher::Aes256(cipher) => cipher.encrypt_inout_detached(&nonce, aad, buffer.into()),
         };
         tag.ok().map(Into::into)
     }
@@ -129,9 +129,9 @@ impl Cipher {
         let nonce: Nonce<Aes256Gcm> = nonce.into();
         let tag: Tag<Aes256Gcm> = tag.into();
         let done = match self {
-            Cipher::Aes128(cipher) => cipher.decrypt_in_place_detached(&nonce, aad, buffer, &tag),
-            Cipher::Aes192(cipher) => cipher.decrypt_in_place_detached(&nonce, aad, buffer, &tag),
-            Cipher::Aes256(cipher) => cipher.decrypt_in_place_detached(&nonce, aad, buffer, &tag),
+            Cipher::Aes128(cipher) => cipher.decrypt_inout_detached(&nonce, aad, buffer.into(), &tag),
+            Cipher::Aes192(cipher) => cipher.decrypt_inout_detached(&nonce, aad, buffer.into(), &tag),
+            Cipher::Aes256(cipher) => cipher.decrypt_inout_detached(&nonce, aad, buffer.into(), &tag),
         };
         done.is_ok()
     }

@@ -18,9 +18,9 @@ pub(super) enum Wake {
 pub(super) struct Events(TokioSocket);
 
 impl Events {
-    pub(super) fn subscribe(protocol: isize, group: u32) -> io::Result<Events> {
-        let mut socket = TokioSocket::new(protocol)?;
-        socket.socket_mut().bind_auto()?;
+    pub(super) fn subscribe(protocol: i32, group: u32) -> io::Result<Events> {
+        let socket = TokioSocket::new(protocol)?;
+        socket.socket_ref().bind_auto()?;
         socket.socket_ref().add_membership(group)?;
         Ok(Events(socket))
     }
@@ -28,20 +28,19 @@ impl Events {
     /// Waits for an event for which `is_relevant` returns true, and discards all events that have arrived with it.
     /// Cancel-safe.
     pub(super) async fn next(&self, is_relevant: impl Fn(&Message<'_>) -> bool) -> io::Result<Wake> {
-        let mut datagram = Vec::with_capacity(DATAGRAM_BYTES);
+        let mut buffer = vec![0; DATAGRAM_BYTES];
         let mut wake = None;
         loop {
-            datagram.clear();
             // Waits for the first event. After it, reads without waiting until the socket is empty.
             let received = match wake {
-                None => self.0.recv(&mut datagram).await,
-                Some(_) => self.0.socket_ref().recv(&mut datagram, 0).map(drop),
+                None => self.0.recv(&mut buffer).await,
+                Some(_) => self.0.socket_ref().recv(&mut buffer, 0),
             };
             match (received, wake) {
-                (Ok(()), _) if nftables::messages(&datagram).any(|event| is_relevant(&event)) => {
+                (Ok(length), _) if nftables::messages(&buffer[..length]).any(|event| is_relevant(&event)) => {
                     wake = Some(Wake::Event);
                 }
-                (Ok(()), _) => {}
+                (Ok(_), _) => {}
                 (Err(error), Some(wake)) if error.kind() == ErrorKind::WouldBlock => return Ok(wake),
                 // An event that was already read takes precedence over the overflow.
                 (Err(error), _) if error.raw_os_error() == Some(libc::ENOBUFS) => wake = wake.or(Some(Wake::Overflow)),

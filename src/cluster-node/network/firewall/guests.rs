@@ -3,9 +3,9 @@
 use std::io;
 use std::sync::Arc;
 
+use libc::NETLINK_NETFILTER;
 use log::warn;
 use netlink_packet_netfilter::NetfilterProtoFamily as Family;
-use netlink_sys::protocols::NETLINK_NETFILTER;
 use tokio::task::spawn_blocking;
 
 use super::events::Events;

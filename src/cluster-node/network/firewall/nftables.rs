@@ -13,7 +13,6 @@ use netlink_packet_netfilter::nftables::{
 use netlink_packet_netfilter::none::ControlMessage;
 use netlink_packet_netfilter::{NetfilterHeader, NetfilterMessage, NetfilterProtoFamily as Family};
 use netlink_sys::Socket;
-use netlink_sys::protocols::NETLINK_NETFILTER;
 use nix::sys::socket::{setsockopt, sockopt};
 
 use super::expression::{self, chain_name};
@@ -121,9 +120,9 @@ impl Nftables {
 
     /// Like [`Nftables::open`], for another table of ours.
     pub fn open_for(table: &'static str) -> io::Result<Nftables> {
-        let mut socket = Socket::new(NETLINK_NETFILTER)?;
+        let socket = Socket::new(libc::NETLINK_NETFILTER)?;
         let port = socket.bind_auto()?.port_number();
-        socket.set_non_blocking(true)?;
+        socket.set_nonblocking(true)?;
         // Without this option an error contains the whole request.
         socket.set_cap_ack(true)?;
         Ok(Nftables { socket, table, port })
@@ -262,18 +261,17 @@ impl Nftables {
         self.socket.send(request, 0)?;
 
         let mut outcome = None;
-        let mut datagram = Vec::with_capacity(DATAGRAM_BYTES);
+        let mut buffer = vec![0; DATAGRAM_BYTES];
         loop {
-            datagram.clear();
-            match self.socket.recv(&mut datagram, 0) {
-                Ok(_) => {}
+            let datagram = match self.socket.recv(&mut buffer, 0) {
+                Ok(length) => &buffer[..length],
                 Err(error) if error.kind() == ErrorKind::WouldBlock => break,
                 // The errors of a long batch overflow the receive buffer, but the first one is still queued.
                 Err(error) if error.raw_os_error() == Some(libc::ENOBUFS) => continue,
                 Err(error) => return Err(error),
-            }
+            };
 
-            for message in messages(&datagram) {
+            for message in messages(datagram) {
                 match message.outcome() {
                     None => each(&message),
                     // The first error stays.

@@ -3,12 +3,12 @@
 use std::io;
 
 use futures_util::{FutureExt, StreamExt};
-use netlink_packet_core::NetlinkPayload;
 use netlink_packet_route::route::{RouteAttribute, RouteMessage};
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 use nix::net::if_::if_indextoname;
 use rtnetlink::MulticastGroup;
-use tokio::task::JoinHandle;
+use rtnetlink::packet_core::NetlinkPayload;
+use tokio::task::AbortHandle;
 use zeroize::Zeroizing;
 
 use super::error::Error;
@@ -149,7 +149,7 @@ pub struct Changes {
     /// The last known alias of the first of `names`.
     alias: Option<String>,
     messages: Messages,
-    task: JoinHandle<()>,
+    task: AbortHandle,
 }
 
 type Messages = futures_util::stream::BoxStream<'static, LinkEvent>;
@@ -203,12 +203,12 @@ impl Changes {
         let opened = rtnetlink::new_multicast_connection(groups);
         let (connection, _, messages) =
             opened.map_err(|cause| Error::refused("listening for changes of links", cause))?;
-        let messages = messages.map(|(message, _)| match message.payload {
-            NetlinkPayload::InnerMessage(message) => event(&message),
+        let messages = messages.map(|received| match received.map(|(message, _)| message.payload) {
+            Ok(NetlinkPayload::InnerMessage(message)) => event(&message),
             _ => LinkEvent::Any,
         });
         let names = name.map(str::to_owned).into_iter().collect();
-        Ok(Changes { names, alias: None, messages: messages.boxed(), task: tokio::spawn(connection) })
+        Ok(Changes { names, alias: None, messages: messages.boxed(), task: tokio::spawn(connection).abort_handle() })
     }
 
     /// Like [`Changes::next`]; without a subscription it waits for ever.

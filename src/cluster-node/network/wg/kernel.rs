@@ -59,11 +59,13 @@ impl Kernel {
     pub async fn open(name: &str) -> io::Result<Kernel> {
         let family = family().await?;
         let (handle, task) = connect()?;
-        let mut changes = Socket::new(protocols::NETLINK_GENERIC)?;
+        let changes = Socket::new(libc::NETLINK_GENERIC)?;
         changes.bind_auto()?;
-        changes.connect(&SocketAddr::new(0, 0))?;
-        changes.set_non_blocking(true)?;
-        cap_acks(&changes)?;
+        changes.connect(&netlink_sys::SocketAddr::new(0, 0))?;
+        changes.set_nonblocking(true)?;
+        // Without this option an error contains the whole request, which may have the private key.
+        changes.set_cap_ack(true)?;
+        changes.set_ext_ack(true)?;
         Ok(Kernel { name: name.to_owned(), family, changes, handle, task })
     }
 
@@ -183,14 +185,10 @@ where
 {
     let (mut connection, handle, _) =
         netlink_proto::new_connection_with_socket::<T, TokioSocket>(protocols::NETLINK_GENERIC)?;
-    cap_acks(connection.socket_mut().socket_mut())?;
-    Ok((handle, tokio::spawn(connection)))
-}
-
-/// Makes the kernel omit the request from its error messages, because the request may contain the private key.
-fn cap_acks(socket: &Socket) -> io::Result<()> {
+    let socket = connection.socket_mut().socket_ref();
     socket.set_cap_ack(true)?;
-    socket.set_ext_ack(true)
+    socket.set_ext_ack(true)?;
+    Ok((handle, tokio::spawn(connection)))
 }
 
 fn closed(_: netlink_proto::NetlinkProtoError) -> io::Error {

@@ -1,26 +1,30 @@
 //! The interfaces, addresses and routes of this network namespace, over rtnetlink.
 
+use std::future::ready;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use futures_util::TryStreamExt;
+use futures_util::{Stream, StreamExt, TryStreamExt};
 use netlink_packet_route::AddressFamily;
-use netlink_packet_route::address::{AddressAttribute, AddressMessage, CacheInfo};
+use netlink_packet_route::address::{AddressAttribute, AddressMessage};
 use netlink_packet_route::link::{
-    AfSpecInet, AfSpecUnspec, InetDevConf, InfoKind, LinkAttribute, LinkFlags, LinkInfo, LinkLayerType, LinkMessage,
+    AfSpecInet, AfSpecUnspec, InetDevConfRequest, InfoKind, LinkAttribute, LinkFlags, LinkInfo, LinkLayerType,
+    LinkMessage,
 };
 use netlink_packet_route::route::{
     RouteAddress, RouteAttribute, RouteFlags, RouteHeader, RouteMessage, RouteProtocol, RouteScope,
 };
-use netlink_sys::AsyncSocket;
-use rtnetlink::{LinkMessageBuilder, LinkUnspec, LinkVlan, LinkWireguard, RouteMessageBuilder};
-use tokio::task::JoinHandle;
+use rtnetlink::proto::NetlinkProtoError;
+use rtnetlink::{AddressMessageBuilder, LinkMessageBuilder, LinkUnspec, LinkVlan, LinkWireguard, RouteMessageBuilder};
+use tokio::task::AbortHandle;
 
 use mesh::peers::network;
 use node::underlay::VIRTUAL_IP_LABEL;
 
 /// The metric of the routes that the kernel makes with IPv6 addresses (IP6_RT_PRIO_ADDRCONF).
 const KERNEL_METRIC: u32 = 256;
+/// Maximum number of reads of a table that changes while it is read.
+const MAX_DUMP_ATTEMPTS: usize = 20;
 
 /// Whether the message is about the virtual IP.
 pub(super) fn is_virtual_ip(address: &AddressMessage) -> bool {
@@ -30,7 +34,7 @@ pub(super) fn is_virtual_ip(address: &AddressMessage) -> bool {
 /// A connection to rtnetlink. A task in the tokio runtime reads its answers.
 pub struct Links {
     pub(super) handle: rtnetlink::Handle,
-    task: JoinHandle<()>,
+    task: AbortHandle,
 }
 
 /// An address of an interface.
@@ -82,17 +86,15 @@ impl Drop for Links {
 impl Links {
     /// Opens a connection. The error is that of the socket.
     pub fn open() -> io::Result<Links> {
-        let (mut connection, handle, _) = rtnetlink::new_connection()?;
-        let socket = connection.socket_mut().socket_mut();
-        // Without these options an error contains the whole request.
-        socket.set_cap_ack(true)?;
-        socket.set_ext_ack(true)?;
-        Ok(Links { handle, task: tokio::spawn(connection) })
+        let (connection, handle, _) = rtnetlink::new_connection()?;
+        // Without this option an error contains the whole request.
+        connection.set_cap_ack(true)?;
+        Ok(Links { handle, task: tokio::spawn(connection).abort_handle() })
     }
 
     /// Returns the interface `name`; `None` if there is no such interface.
     pub async fn find(&self, name: &str) -> io::Result<Option<Link>> {
-        match self.handle.link().get().match_name(name).execute().try_next().await {
+        match self.handle.link().dump().match_name(name).execute().try_next().await {
             Ok(found) => Ok(found.as_ref().map(parse_link)),
             Err(error) => match cause(error) {
                 error if error.raw_os_error() == Some(libc::ENODEV) => Ok(None),
@@ -102,7 +104,7 @@ impl Links {
     }
 
     pub async fn all(&self) -> io::Result<Vec<Link>> {
-        let found: Vec<LinkMessage> = self.handle.link().get().execute().try_collect().await.map_err(cause)?;
+        let found = dump(|| self.handle.link().dump().execute()).await?;
         Ok(found.iter().map(parse_link).collect())
     }
 
@@ -115,30 +117,28 @@ impl Links {
     /// Sets the alias that marks an interface as ours. The kernel ignores an alias in the request that creates the
     /// interface, so this is a separate one.
     pub async fn set_alias(&self, index: u32, alias: &str) -> io::Result<()> {
-        self.change(LinkUnspec::new_with_index(index).alias(alias)).await
+        self.change(LinkUnspec::new_with_ifindex(index).alias(alias)).await
     }
 
     /// Sets the MTU of an interface in bytes.
     pub async fn set_mtu(&self, index: u32, mtu: u32) -> io::Result<()> {
-        self.change(LinkUnspec::new_with_index(index).mtu(mtu)).await
+        self.change(LinkUnspec::new_with_ifindex(index).mtu(mtu)).await
     }
 
     /// Sets an interface up. EADDRINUSE if it is a WireGuard interface whose port is taken.
     pub async fn set_up(&self, index: u32) -> io::Result<()> {
-        self.change(LinkUnspec::new_with_index(index).up()).await
+        self.change(LinkUnspec::new_with_ifindex(index).up()).await
     }
 
     pub async fn set_down(&self, index: u32) -> io::Result<()> {
-        self.change(LinkUnspec::new_with_index(index).down()).await
+        self.change(LinkUnspec::new_with_ifindex(index).down()).await
     }
 
     /// Makes the kernel forward the IPv4 packets that arrive on an interface.
     pub async fn set_forwarding(&self, index: u32) -> io::Result<()> {
-        // The request leaves out the settings that are 0.
-        let mut settings = InetDevConf::default();
-        settings.forwarding = 1;
+        let settings = vec![InetDevConfRequest::Forwarding(1)];
         let ipv4 = AfSpecUnspec::Inet(vec![AfSpecInet::DevConfRequest(settings)]);
-        let request = LinkUnspec::new_with_index(index).append_extra_attribute(LinkAttribute::AfSpecUnspec(vec![ipv4]));
+        let request = LinkUnspec::new_with_ifindex(index).append_attribute(LinkAttribute::AfSpecUnspec(vec![ipv4]));
         self.handle.link().set(request.build()).execute().await.map_err(cause)
     }
 
@@ -148,7 +148,7 @@ impl Links {
 
     /// Deletes an interface. It is not an error if the interface is gone already.
     pub async fn delete(&self, index: u32) -> io::Result<()> {
-        match self.handle.link().del(index).execute().await.map_err(cause) {
+        match self.handle.link().del_ifindex(index).execute().await.map_err(cause) {
             Err(error) if error.raw_os_error() == Some(libc::ENODEV) => Ok(()),
             done => done,
         }
@@ -161,7 +161,7 @@ impl Links {
 
     /// Adds an address to an interface. The other addresses stay.
     pub async fn add_address(&self, index: u32, address: IpAddr, prefix: u8) -> io::Result<()> {
-        self.handle.address().add(index, address, prefix).replace().execute().await.map_err(cause)
+        self.handle.address().replace_ip(index, address, prefix).execute().await.map_err(cause)
     }
 
     /// Makes `address` the only IPv4 address of an interface. Returns `false`, without a change, if it is that already.
@@ -196,7 +196,7 @@ impl Links {
 
         // Adds `address` even if it was present: when the first address of a network is removed, the kernel also
         // removes the later ones of that network.
-        self.handle.address().add(index, address, prefix).replace().execute().await.map_err(cause)?;
+        self.handle.address().replace_ip(index, address, prefix).execute().await.map_err(cause)?;
         Ok(true)
     }
 
@@ -220,13 +220,12 @@ impl Links {
     /// Adds or renews the virtual IP, which the kernel removes after `seconds`. As a /32 it brings no route, so it is not
     /// the source address of the host's own connections.
     pub async fn assign_virtual_ip(&self, index: u32, address: Ipv4Addr, seconds: u32) -> io::Result<()> {
-        let mut lifetime = CacheInfo::default();
-        lifetime.ifa_preferred = seconds;
-        lifetime.ifa_valid = seconds;
-        let mut request = self.handle.address().add(index, address.into(), 32).replace();
-        let label = AddressAttribute::Label(VIRTUAL_IP_LABEL.to_owned());
-        request.message_mut().attributes.extend([label, AddressAttribute::CacheInfo(lifetime)]);
-        request.execute().await.map_err(cause)
+        let request = AddressMessageBuilder::<Ipv4Addr>::new()
+            .ifindex(index)
+            .address(address, 32)
+            .label(VIRTUAL_IP_LABEL)
+            .lifetimes(seconds, seconds);
+        self.handle.address().replace(request.build()).execute().await.map_err(cause)
     }
 
     /// Removes the virtual IP from an interface. It is not an error if the address has lapsed.
@@ -246,20 +245,22 @@ impl Links {
     }
 
     async fn addresses(&self, index: u32) -> io::Result<Vec<AddressMessage>> {
-        let request = self.handle.address().get().set_link_index_filter(index);
-        request.execute().try_collect().await.map_err(cause)
+        dump(|| self.handle.address().dump().match_ifindex(index).execute()).await
     }
 
     /// All addresses of all interfaces.
     pub async fn every_address(&self) -> io::Result<Vec<AssignedAddress>> {
-        let found: Vec<AddressMessage> = self.handle.address().get().execute().try_collect().await.map_err(cause)?;
+        let found = dump(|| self.handle.address().dump().execute()).await?;
         Ok(found.iter().filter_map(AssignedAddress::parse).collect())
     }
 
     /// All IPv4 routes of all tables.
     pub async fn routes(&self) -> io::Result<Vec<RouteMessage>> {
-        let every = RouteMessageBuilder::<Ipv4Addr>::new().build();
-        self.handle.route().get(every).execute().try_collect().await.map_err(cause)
+        self.routes_of(AddressFamily::Inet).await
+    }
+
+    pub(super) async fn routes_of(&self, family: AddressFamily) -> io::Result<Vec<RouteMessage>> {
+        dump(|| self.handle.route().dump().match_family(family).execute()).await
     }
 
     /// The route that a packet to `address` takes, by all rules and tables.
@@ -267,18 +268,14 @@ impl Links {
         let mut request = RouteMessageBuilder::<Ipv4Addr>::new().destination_prefix(address, 32).build();
         // Without this flag the answer always names the main table.
         request.header.flags = RouteFlags::LookupTable;
-        self.handle.route().get(request).execute().try_next().await.map_err(cause)
+        self.handle.route().lookup(request).map_err(cause)?.execute().try_next().await.map_err(cause)
     }
 
     /// Finds the route in the main table that leads over the interface to the network of `source`. `source` is the
     /// interface's own address.
     pub async fn route(&self, index: u32, source: IpAddr, prefix: u8) -> io::Result<Option<RouteMessage>> {
         let Some((network, prefix)) = network(source, prefix) else { return Ok(None) };
-        let every = match network {
-            IpAddr::V4(_) => RouteMessageBuilder::<Ipv4Addr>::new().build(),
-            IpAddr::V6(_) => RouteMessageBuilder::<Ipv6Addr>::new().build(),
-        };
-        let all: Vec<RouteMessage> = self.handle.route().get(every).execute().try_collect().await.map_err(cause)?;
+        let all = self.routes_of(network.into()).await?;
         Ok(all.into_iter().find(|route| is_route_to(route, index, network, prefix)))
     }
 
@@ -295,14 +292,14 @@ impl Links {
 
         let Some((network, prefix)) = network(source, prefix) else { return Ok(false) };
         let route = match (network, source) {
-            (IpAddr::V4(network), IpAddr::V4(source)) => RouteMessageBuilder::<Ipv4Addr>::new()
+            (IpAddr::V4(network), IpAddr::V4(source)) => RouteMessageBuilder::<Ipv4Addr>::new_static()
                 .destination_prefix(network, prefix)
                 .pref_source(source)
                 .scope(RouteScope::Link)
                 .protocol(RouteProtocol::Kernel)
                 .output_interface(index)
                 .build(),
-            (IpAddr::V6(network), _) => RouteMessageBuilder::<Ipv6Addr>::new()
+            (IpAddr::V6(network), _) => RouteMessageBuilder::<Ipv6Addr>::new_static()
                 .destination_prefix(network, prefix)
                 .protocol(RouteProtocol::Kernel)
                 .priority(KERNEL_METRIC)
@@ -328,18 +325,41 @@ impl Links {
         metric: u32,
         onlink: bool,
     ) -> io::Result<()> {
-        let mut route = static_route(index, to, via, metric)?;
-        route.header.flags.set(RouteFlags::Onlink, onlink);
-        self.handle.route().add(route).replace().execute().await.map_err(cause)
+        let mut route = static_route(index, to, via, metric);
+        route.header.flags.set(RouteFlags::OnLink, onlink);
+        self.handle.route().replace(route).execute().await.map_err(cause)
     }
 
     /// Deletes a route of [`Links::set_route`]. It is not an error if the route is gone already.
     pub async fn unset_route(&self, index: u32, to: (IpAddr, u8), via: Option<IpAddr>, metric: u32) -> io::Result<()> {
-        match self.remove_route(static_route(index, to, via, metric)?).await {
+        match self.remove_route(static_route(index, to, via, metric)).await {
             Err(error) if error.raw_os_error() == Some(libc::ESRCH) => Ok(()),
             done => done,
         }
     }
+}
+
+/// Reads a table of the kernel. A change interrupts the dump, as when a pod starts; then it is repeated.
+async fn dump<T, S>(request: impl Fn() -> S) -> io::Result<Vec<T>>
+where
+    S: Stream<Item = Result<T, rtnetlink::Error>>,
+{
+    use rtnetlink::Error::{IncompleteDump, NetlinkError};
+
+    for _ in 0..MAX_DUMP_ATTEMPTS {
+        match request().filter(|entry| ready(!is_unreadable(entry))).try_collect().await {
+            Err(IncompleteDump) => {}
+            // The socket still has the rest of the interrupted dump.
+            Err(NetlinkError(error)) if error.to_io().raw_os_error() == Some(libc::EBUSY) => {}
+            result => return result.map_err(cause),
+        }
+    }
+    Err(io::Error::new(io::ErrorKind::Interrupted, "the kernel's table changes while it is read"))
+}
+
+/// Whether the library cannot parse this entry. Another program's link or route must not hide all the others.
+fn is_unreadable<T>(entry: &Result<T, rtnetlink::Error>) -> bool {
+    matches!(entry, Err(rtnetlink::Error::NetlinkProtoError(NetlinkProtoError::MalformedMessage { .. })))
 }
 
 /// A route in the main table.
@@ -348,15 +368,14 @@ pub(super) fn static_route(
     (network, prefix): (IpAddr, u8),
     via: Option<IpAddr>,
     metric: u32,
-) -> io::Result<RouteMessage> {
-    let route = RouteMessageBuilder::<IpAddr>::new()
+) -> RouteMessage {
+    let route = RouteMessageBuilder::<IpAddr>::new_static()
         .priority(metric)
         .output_interface(index)
-        .destination_prefix(network, prefix)
-        .map_err(io::Error::other)?;
+        .destination_prefix(network, prefix);
     match via {
-        Some(gateway) => Ok(route.gateway(gateway).map_err(io::Error::other)?.build()),
-        None => Ok(route.scope(RouteScope::Link).build()),
+        Some(gateway) => route.gateway(gateway).build(),
+        None => route.scope(RouteScope::Link).build(),
     }
 }
 

@@ -2,11 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::IpAddr;
 
-use futures_util::TryStreamExt;
+use netlink_packet_route::AddressFamily;
 use netlink_packet_route::route::{RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteMetric};
-use rtnetlink::RouteMessageBuilder;
 
 use super::link::{Links, cause, static_route};
 
@@ -17,9 +16,8 @@ impl Links {
     /// The MTU of each MTU route over the interface, by its destination.
     pub async fn mtu_routes(&self, index: u32) -> io::Result<BTreeMap<IpAddr, u32>> {
         let mut found = BTreeMap::new();
-        for every in [RouteMessageBuilder::<Ipv4Addr>::new().build(), RouteMessageBuilder::<Ipv6Addr>::new().build()] {
-            let routes: Vec<RouteMessage> =
-                self.handle.route().get(every).execute().try_collect().await.map_err(cause)?;
+        for family in [AddressFamily::Inet, AddressFamily::Inet6] {
+            let routes = self.routes_of(family).await?;
             found.extend(routes.iter().filter_map(|route| parse(route, index)));
         }
         Ok(found)
@@ -33,9 +31,9 @@ impl Links {
             self.unset_route(index, host(to), None, METRIC).await?;
         }
         for (to, mtu) in wanted.iter().filter(|(to, mtu)| present.get(to) != Some(mtu)) {
-            let mut route = static_route(index, host(to), None, METRIC)?;
+            let mut route = static_route(index, host(to), None, METRIC);
             route.attributes.push(RouteAttribute::Metrics(vec![RouteMetric::Mtu(*mtu)]));
-            self.handle.route().add(route).replace().execute().await.map_err(cause)?;
+            self.handle.route().replace(route).execute().await.map_err(cause)?;
         }
         Ok(())
     }

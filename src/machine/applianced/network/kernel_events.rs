@@ -5,7 +5,7 @@ use std::io;
 use std::net::{Ipv6Addr, SocketAddrV6};
 use std::os::fd::AsRawFd;
 
-use netlink_sys::{AsyncSocket, AsyncSocketExt, TokioSocket, protocols};
+use netlink_sys::{AsyncSocket, AsyncSocketExt, TokioSocket};
 use nix::sys::socket::{
     AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, SockaddrIn6, sendto, setsockopt, socket, sockopt,
 };
@@ -32,10 +32,10 @@ pub(super) struct KernelEvents(TokioSocket);
 impl KernelEvents {
     /// Subscribes. Must be called inside a tokio runtime.
     pub(super) fn listen() -> io::Result<KernelEvents> {
-        let mut socket = TokioSocket::new(protocols::NETLINK_ROUTE)?;
-        socket.socket_mut().bind_auto()?;
-        socket.socket_mut().add_membership(libc::RTNLGRP_LINK)?;
-        socket.socket_mut().add_membership(libc::RTNLGRP_ND_USEROPT)?;
+        let socket = TokioSocket::new(libc::NETLINK_ROUTE)?;
+        socket.socket_ref().bind_auto()?;
+        socket.socket_ref().add_membership(libc::RTNLGRP_LINK)?;
+        socket.socket_ref().add_membership(libc::RTNLGRP_ND_USEROPT)?;
         Ok(KernelEvents(socket))
     }
 
