@@ -67,7 +67,7 @@ impl Namespace {
         let output = self.enter(|| command.args(words).output()).expect("a process");
 
         assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
-        String::from_utf8_lossy(&output.stdout).into_owned()
+        String::from_utf8_lossy_owned(output.stdout)
     }
 
     /// Calls `bind` in this namespace until its port is free. A child that another test forks has a copy of every socket

@@ -29,7 +29,7 @@ impl Advertise {
             return value::reachable(address).map(Advertise::Address);
         }
 
-        let name = text.strip_suffix('.').unwrap_or(text);
+        let name = text.trim_suffix('.');
         let last_label = name.rsplit('.').next().unwrap_or_default();
 
         // A name whose last label is a number is a mistyped address. The resolver would read `10.1` as 10.0.0.1.

@@ -111,7 +111,7 @@ impl fmt::Display for Exclusion {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Exclusion::Path(path) => write!(out, "{}", path.display()),
-            Exclusion::Claim { name, inner } if inner.as_os_str().is_empty() => write!(out, "{name}"),
+            Exclusion::Claim { name, inner } if inner.is_empty() => write!(out, "{name}"),
             Exclusion::Claim { name, inner } => write!(out, "{name}/{}", inner.display()),
         }
     }

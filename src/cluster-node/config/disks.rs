@@ -96,7 +96,7 @@ fn check_entry(point: &str, disk: &WantedDisk, earlier: &WantedDisks) -> Result<
 
 /// Normalises a mount point. Fails if no disk may be mounted there.
 pub fn mount_point(text: &str) -> Result<String, Invalid> {
-    let point = text.strip_suffix('/').unwrap_or(text);
+    let point = text.trim_suffix('/');
     if !point.strip_prefix('/').is_some_and(|rest| rest.split('/').all(is_path_component)) {
         return Err(Invalid::new("not a mount point", "write a path of letters, digits and ._-, such as /mnt/media"));
     }

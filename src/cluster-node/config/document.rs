@@ -268,7 +268,7 @@ fn syntax_mistake(text: &str, key: &str, error: &Error, first: usize, last: usiz
         _ => {
             // The library appends the position to its message.
             let message = error.to_string().replace('\n', " ");
-            let message = message.strip_prefix("error: ").unwrap_or(&message);
+            let message = message.trim_prefix("error: ");
             let cause = message.rsplit_once(" at line ").map_or(message, |(cause, _)| cause);
             let remedy = match text::lookalike(written) {
                 Some(advice) => advice,

@@ -186,7 +186,7 @@ fn split_entries(text: &str) -> Vec<String> {
 }
 
 fn interface(text: &str) -> Result<Interface, &'static str> {
-    let name = text.strip_suffix('*').unwrap_or(text);
+    let name = text.trim_suffix('*');
     let fits = |letter: char| letter.is_ascii_alphanumeric() || "-_.@".contains(letter);
     let is_name = name.len() <= MAX_INTERFACE_BYTES && name.chars().all(fits) && name.contains(char::is_alphabetic);
     if is_name {

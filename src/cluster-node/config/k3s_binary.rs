@@ -168,7 +168,7 @@ fn read_binary(reader: &mut Reader, field: &Field) -> Option<Binary> {
 
 fn parse_sha256(text: &str) -> Result<Checksum, Invalid> {
     // GitHub shows `sha256:` before the digits, and sha256sum the name of the file behind them.
-    let digits = text.strip_prefix("sha256:").unwrap_or(text).split_whitespace().next().unwrap_or_default();
+    let digits = text.trim_prefix("sha256:").split_whitespace().next().unwrap_or_default();
     let remedy = "copy them from the line for k3s in the release's sha256sum file";
     Checksum::parse(digits).ok_or_else(|| Invalid::new("not 64 hexadecimal digits", remedy))
 }

@@ -9,7 +9,7 @@ pub const KEY: &str = "k3s_version";
 
 /// Returns the minor number.
 fn parse(text: &str) -> Result<u32, Invalid> {
-    let minor = text.strip_prefix('v').unwrap_or(text).strip_prefix("1.").and_then(base::text::number);
+    let minor = text.trim_prefix('v').strip_prefix("1.").and_then(base::text::number);
     let remedy = "write one such as 1.36; the image chooses the patch release";
     minor.ok_or_else(|| Invalid::new("not a minor version of k3s", remedy))
 }

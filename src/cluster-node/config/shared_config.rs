@@ -66,7 +66,7 @@ impl Layer {
             }
         });
         let file = match edited {
-            Ok(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
+            Ok(bytes) => String::from_utf8_lossy_owned(bytes),
             Err(_) => self.file.clone(),
         };
         Layer { file, ..*self }

@@ -18,7 +18,7 @@ fn parse(text: &str, port: u16) -> Option<SocketAddr> {
     if let Ok(address) = text.parse() {
         return Some(address);
     }
-    let bare = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(text);
+    let bare = text.strip_circumfix('[', ']').unwrap_or(text);
     if let Ok(ip) = bare.parse() {
         return Some(SocketAddr::new(ip, port));
     }

@@ -43,7 +43,7 @@ pub fn replace(path: &Path, bytes: &[u8], mode: u32, temp_suffix: &str) -> io::R
     file.sync_all()?;
     fs::rename(&new, path)?;
 
-    let directory = path.parent().filter(|directory| !directory.as_os_str().is_empty());
+    let directory = path.parent().filter(|directory| !directory.is_empty());
     File::open(directory.unwrap_or(Path::new(".")))?.sync_all()
 }
 

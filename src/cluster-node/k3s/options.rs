@@ -36,5 +36,5 @@ fn has_extension(path: &Path, extension: &str) -> bool {
 
 /// Skips a file that cannot be read, which k3s cannot read either.
 fn texts(files: impl Iterator<Item = PathBuf>) -> Vec<String> {
-    files.filter_map(|path| fs::read(path).ok()).map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).collect()
+    files.filter_map(|path| fs::read(path).ok()).map(String::from_utf8_lossy_owned).collect()
 }

@@ -46,7 +46,7 @@ pub fn server_token(paths: &Paths) -> Option<Token> {
 /// The token in `k3s.token_file`; `None` if node.yaml names no file. A file that cannot be used is an error: with the
 /// derived token instead, k3s would fail later and not name the cause.
 pub(super) fn in_file(paths: &Paths, config: &Config) -> Result<Option<Token>, Failure> {
-    let Some(named) = config.k3s.token_file.as_deref().filter(|named| !named.as_os_str().is_empty()) else {
+    let Some(named) = config.k3s.token_file.as_deref().filter(|named| !named.is_empty()) else {
         return Ok(None);
     };
     if !named.is_absolute() {

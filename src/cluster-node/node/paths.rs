@@ -331,7 +331,7 @@ impl Paths {
 
     /// Maps an absolute path from the configuration below the root.
     pub fn resolve(&self, path: &Path) -> PathBuf {
-        self.root.join(path.strip_prefix("/").unwrap_or(path))
+        self.root.join(path.trim_prefix("/"))
     }
 }
 

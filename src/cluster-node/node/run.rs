@@ -58,7 +58,7 @@ fn text(from: Option<&mut impl Read>) -> String {
         // After an error, keeps the text that was read before it.
         drop(from.read_to_end(&mut bytes));
     }
-    String::from_utf8_lossy(&bytes).into_owned()
+    String::from_utf8_lossy_owned(bytes)
 }
 
 /// The path of k3s; `None` if it is not in PATH.

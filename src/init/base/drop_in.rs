@@ -38,7 +38,7 @@ impl DropIn {
         }
         // A name such as `web.toml.txt` is misnamed, too: editors on Windows add `.txt`, and Windows hides it.
         let normalized = name.trim().to_ascii_lowercase();
-        let normalized = normalized.strip_suffix(".txt").unwrap_or(&normalized);
+        let normalized = normalized.trim_suffix(".txt");
         match normalized.strip_suffix(end).and_then(|stem| name.trim_start().get(..stem.len())) {
             Some(stem) if !stem.is_empty() => DropIn::Misnamed(format!("{stem}{end}")),
             _ => DropIn::Other,

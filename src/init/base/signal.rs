@@ -55,7 +55,7 @@ pub const NEVER_FORWARDED: &[i32] =
 /// any other text, also for numbers.
 pub fn parse(name: &str) -> Option<Signal> {
     let upper = name.to_ascii_uppercase();
-    let bare = upper.strip_prefix("SIG").unwrap_or(&upper);
+    let bare = upper.trim_prefix("SIG");
     if let Some((_, number)) = SIGNALS.iter().find(|(known, _)| *known == bare) {
         return Some(Signal(*number));
     }

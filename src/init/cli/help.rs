@@ -104,7 +104,7 @@ pub fn completions(program: Command, shell: Shell) -> String {
         Shell::Fish => clap_complete::generate(clap_complete::aot::Fish, &mut program, &name, &mut script),
     }
 
-    let mut script = String::from_utf8_lossy(&script).into_owned();
+    let mut script = String::from_utf8_lossy_owned(script);
     // For bash, clap_complete 4.6 spells a hyphen of the program's name in two ways, and then finds no command.
     if shell == Shell::Bash {
         script = script.replace(&name.replace('-', "__subcmd__"), &name.replace('-', "__"));

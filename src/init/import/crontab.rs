@@ -109,7 +109,7 @@ fn former_names<'a>(path: &str, lines: &[(String, &str)], host: &Host<'a>) -> Ve
 /// The name and the value, if `line` sets a variable.
 fn assignment(line: &str) -> Option<(&str, &str)> {
     let (name, value) = line.split_once('=').map(|(name, value)| (name.trim(), value.trim()))?;
-    let unquoted = ['"', '\''].iter().find_map(|quote| value.strip_prefix(*quote)?.strip_suffix(*quote));
+    let unquoted = ['"', '\''].iter().find_map(|quote| value.strip_circumfix(*quote, *quote));
     (!name.is_empty() && name.chars().all(is_word)).then_some((name, unquoted.unwrap_or(value)))
 }
 
@@ -295,7 +295,7 @@ fn expand_percent_signs(command: &str, place: &str, plan: &mut Plan) -> String {
     let text = command.split("\\\\").map(unescape).collect::<Vec<_>>().join("\\\\");
     let Some((command, input)) = text.split_once('\n') else { return text };
     plan.note(place, "the text after % is the command's input, as in Debian's cron; write \\% for a percent sign");
-    let input = input.strip_suffix('\n').unwrap_or(input).replace('\'', "'\\''");
+    let input = input.trim_suffix('\n').replace('\'', "'\\''");
     format!("printf '%s\\n' '{input}' | {{ {command}\n}}")
 }
 

@@ -280,7 +280,7 @@ fn parse(arguments: impl Iterator<Item = OsString>) -> Result<Options, String> {
         }
     }
 
-    if options.dir.as_os_str().is_empty() {
+    if options.dir.is_empty() {
         return Err("--dir is missing".into());
     }
     if options.pipes.is_empty() {

@@ -198,7 +198,7 @@ impl Stage {
         let mut bytes = [0; NAME_BYTES];
         self.file.read_exact_at(&mut bytes, slot.at() + NAME_OFFSET)?;
         let name: Vec<u8> = bytes.into_iter().take_while(|&byte| byte != 0).collect();
-        Ok(String::from_utf8_lossy(&name).into_owned())
+        Ok(String::from_utf8_lossy_owned(name))
     }
 
     /// The partial line of this pipe, as the last turn left it.

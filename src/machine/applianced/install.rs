@@ -228,7 +228,7 @@ fn signature(disk: &Path) -> Option<String> {
         return None;
     }
 
-    let text = output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default();
+    let text = output.map(|output| String::from_utf8_lossy_owned(output.stdout)).unwrap_or_default();
     Some(text.lines().find_map(signature_in).unwrap_or_else(|| "unknown".to_owned()))
 }
 

@@ -78,7 +78,7 @@ pub fn command(arguments: impl Iterator<Item = OsString>) -> ExitCode {
         *first = Path::new(first).file_name().unwrap_or_default().to_string_lossy().into_owned();
     }
     let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
-    let words = words.strip_prefix(&["applianced"]).unwrap_or(&words);
+    let words = words.trim_prefix(&["applianced"]);
 
     // The owner types these commands as those of node-agent, and reads their messages.
     let is_typed = matches!(words, ["config" | "install" | "new-identity" | "reset" | "upgrade", ..])

@@ -91,5 +91,5 @@ fn dropbearkey(options: &[&str], key: &Path) -> io::Result<String> {
         let message = String::from_utf8_lossy(&output.stderr);
         return Err(io::Error::other(format!("dropbearkey: {}", message.lines().last().unwrap_or("it has failed"))));
     }
-    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+    Ok(String::from_utf8_lossy_owned(output.stdout))
 }

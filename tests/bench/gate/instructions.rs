@@ -73,7 +73,7 @@ fn count_run(modules: &Path, name: &str, times: u32) -> Result<[u64; 2], String>
 /// Runs a command, and returns its standard output and standard error.
 fn run(mut command: Command) -> Result<(String, String), String> {
     let output = command.output().map_err(|error| format!("unable to run {:?}: {error}", command.get_program()))?;
-    let [out, errors] = [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+    let [out, errors] = [output.stdout, output.stderr].map(String::from_utf8_lossy_owned);
     if output.status.success() {
         return Ok((out, errors));
     }

@@ -41,7 +41,7 @@ impl LogDirectory {
 
     fn text(&self, file: &str) -> String {
         let bytes = fs::read(self.0.path().join(file)).unwrap_or_default();
-        kit::seen(file, String::from_utf8_lossy(&bytes).into_owned())
+        kit::seen(file, String::from_utf8_lossy_owned(bytes))
     }
 
     /// The lines of a file without their times. The format of the times is checked.
@@ -140,7 +140,7 @@ fn read_in_background(mut shown: impl Read + Send + 'static) -> mpsc::Receiver<S
     thread::spawn(move || {
         let mut text = Vec::new();
         drop(shown.read_to_end(&mut text));
-        drop(send.send(String::from_utf8_lossy(&text).into_owned()));
+        drop(send.send(String::from_utf8_lossy_owned(text)));
     });
     receive
 }
@@ -516,7 +516,7 @@ fn lines_of_different_units_are_never_torn() {
 fn a_wrong_command_line_is_64_and_a_wrong_descriptor_is_no_reason_to_stop() {
     let output = Command::new(program()).arg("--dir").arg("/nowhere").output().expect("ran");
     assert_eq!(output.status.code(), Some(64));
-    let text = String::from_utf8_lossy(&output.stderr).into_owned();
+    let text = String::from_utf8_lossy_owned(output.stderr);
     assert_eq!(
         text,
         "logd: error: unable to start: there is no pipe to read; usage: logd --dir DIR [--stdout] [--console] [--max-pause=MS] [--stage=FD] FD=NAME[:SIZE:KEEP[:bare]] ...\n"

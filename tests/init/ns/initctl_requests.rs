@@ -229,7 +229,7 @@ fn requests_from_inside_are_logged_and_those_of_other_users_refused() {
             .args(arguments)
             .output()
             .expect("nsenter");
-        (output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned())
+        (output.status.code(), String::from_utf8_lossy_owned(output.stderr))
     };
 
     let before = node.unit_pid("web");

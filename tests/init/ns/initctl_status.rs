@@ -14,7 +14,7 @@ use kit::{Plan, SOON, wait_until};
 pub fn initctl(arguments: &[&str]) -> (Option<i32>, String, String) {
     let Output { status, stdout, stderr } =
         Command::new(kit::beside_init("initctl")).args(arguments).output().expect("initctl");
-    (status.code(), String::from_utf8_lossy(&stdout).into_owned(), String::from_utf8_lossy(&stderr).into_owned())
+    (status.code(), String::from_utf8_lossy_owned(stdout), String::from_utf8_lossy_owned(stderr))
 }
 
 #[test]

@@ -492,7 +492,7 @@ fn logged_lines(node: &kit::Node, options: &[&str]) -> Vec<String> {
     let mut command = std::process::Command::new(kit::beside_init("initctl"));
     let output = command.args(["logs", "web", "--pid", &node.pid.to_string()]).args(options).output().expect("initctl");
     if !output.status.success() {
-        return vec![String::from_utf8_lossy(&output.stderr).into_owned()];
+        return vec![String::from_utf8_lossy_owned(output.stderr)];
     }
     let text = String::from_utf8_lossy(&output.stdout);
     text.lines().filter_map(|line| Some(line.split_once(' ')?.1.to_owned())).collect()

@@ -348,7 +348,7 @@ fn clusteros_wrap_names_the_program_for_a_table() {
 fn the_version_depends_on_the_program_name() {
     let called = |name: &str| {
         let output = Command::new(kit::init()).arg0(name).arg("--version").output().expect("it runs");
-        String::from_utf8_lossy(&output.stdout).into_owned()
+        String::from_utf8_lossy_owned(output.stdout)
     };
     let own = format!("{} ", kit::init().file_name().expect("a name").display());
     assert!(called("init").starts_with(&own), "{}", called("init"));

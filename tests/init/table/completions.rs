@@ -39,10 +39,10 @@ fn run_in_shell(test: &str, dir: &TempRoot, shell: &[&str], script: &str) -> Opt
         .stdin(Stdio::null())
         .output()
         .expect("timeout");
-    let err = String::from_utf8_lossy(&output.stderr).into_owned();
+    let err = String::from_utf8_lossy_owned(output.stderr);
     assert!(output.status.success(), "{}: {err}", output.status);
     assert_eq!(err, "");
-    Some(String::from_utf8_lossy(&output.stdout).into_owned())
+    Some(String::from_utf8_lossy_owned(output.stdout))
 }
 
 #[test]

@@ -32,7 +32,7 @@ fn well_formed(text: &str) -> Result<usize, String> {
         }
 
         let is_self_closing = inside.ends_with('/');
-        let inside = inside.strip_suffix('/').unwrap_or(inside);
+        let inside = inside.trim_suffix('/');
         let (name, attributes) = inside.split_once(' ').unwrap_or((inside, ""));
         check_attributes(attributes).map_err(|wrong| format!("<{name} {attributes}>: {wrong}"))?;
         if open.is_empty() && elements > 0 {

@@ -61,7 +61,7 @@ fn damaged_bytes_never_panic() {
         for _ in 0..=below(rng, 6) {
             damage(&mut bytes, rng);
         }
-        let text = String::from_utf8_lossy(&bytes).into_owned();
+        let text = String::from_utf8_lossy_owned(bytes);
         let lines = text.split('\n').count();
 
         match parse_table(&[("units.toml".to_owned(), text)]) {

@@ -52,7 +52,7 @@ pub fn cargo_tree(options: &[&str]) -> String {
         .current_dir(repo())
         .output()
         .expect("cargo runs");
-    let text = String::from_utf8_lossy(&output.stdout).into_owned();
+    let text = String::from_utf8_lossy_owned(output.stdout);
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     assert!(text.contains("nix v"), "{}", String::from_utf8_lossy(&output.stderr));
     text

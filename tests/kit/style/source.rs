@@ -206,7 +206,7 @@ fn expand(prefix: &str, tree: &str, flat: &mut Vec<String>) {
         return;
     };
 
-    let rest = rest.strip_suffix('}').unwrap_or(rest);
+    let rest = rest.trim_suffix('}');
     let mut depth = 0_usize;
     let mut start = 0;
     for (at, letter) in rest.char_indices() {

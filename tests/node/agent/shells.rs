@@ -20,10 +20,10 @@ fn answer(test: &str, shell: &[&str], text: &str) -> Option<String> {
         return None;
     }
     let output = Command::new(shell[0]).args(&shell[1..]).arg(text).stdin(Stdio::null()).output().expect("a shell");
-    let err = String::from_utf8_lossy(&output.stderr).into_owned();
+    let err = String::from_utf8_lossy_owned(output.stderr);
     assert!(output.status.success(), "{}: {err}", output.status);
     assert!(err.is_empty(), "{}: {err}", output.status);
-    Some(String::from_utf8_lossy(&output.stdout).into_owned())
+    Some(String::from_utf8_lossy_owned(output.stdout))
 }
 
 #[test]

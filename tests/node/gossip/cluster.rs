@@ -180,7 +180,7 @@ impl Agent {
             .expect("serf runs");
         let output = kit::seen_output(format_args!("serf {}", arguments.join(" ")), output);
         let text = [output.stdout, output.stderr].concat();
-        (output.status.success(), String::from_utf8_lossy(&text).into_owned())
+        (output.status.success(), String::from_utf8_lossy_owned(text))
     }
 
     /// Like [`Agent::try_serf`], but the command must succeed. Returns its output.

@@ -103,5 +103,5 @@ fn run(argv: &[&str], input: &str) -> String {
     let output = child.wait_with_output().expect("it ends");
     let error = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{argv:?}: {error}\n{input}");
-    String::from_utf8_lossy(&output.stdout).into_owned()
+    String::from_utf8_lossy_owned(output.stdout)
 }

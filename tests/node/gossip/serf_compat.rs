@@ -154,7 +154,7 @@ fn addresses_accept_host_names_and_config_options_accept_files_and_directories()
 
         wait_until("it answers", EVENTUALLY, || crate::client::members(&rpc).is_some());
         let shown = Command::new("serf").args(["members", &format!("-rpc-addr={rpc}")]).output().expect("serf runs");
-        let shown = String::from_utf8_lossy(&shown.stdout).into_owned();
+        let shown = String::from_utf8_lossy_owned(shown.stdout);
         assert!(["127.0.0.1:7 ", "a=1", "b=2"].iter().all(|text| shown.contains(text)), "{program:?}: {shown}");
     }
 }
@@ -328,7 +328,7 @@ fn a_response_that_is_too_long_may_be_followed_by_a_shorter_one() {
                 assert!(count > 0, "{program:?}: {}", String::from_utf8_lossy(&output));
                 output.extend_from_slice(&buffer[..count]);
             }
-            String::from_utf8_lossy(&output).into_owned()
+            String::from_utf8_lossy_owned(output)
         };
 
         ask(b"\x82\xa7Command\xa9handshake\xa3Seq\x01\x81\xa7Version\x01", b"\xa3Seq\x01");
@@ -505,7 +505,7 @@ fn a_host_advertises_its_private_address_and_binds_any_of_an_interface() {
             command.args(["-c", HOST_SCRIPT, "sh"]).args(program).args(arguments);
 
             let output = Namespace::new().enter(|| command.output()).expect("sh runs");
-            let [out, err] = [output.stdout, output.stderr].map(|text| String::from_utf8_lossy(&text).into_owned());
+            let [out, err] = [output.stdout, output.stderr].map(String::from_utf8_lossy_owned);
             assert!(out.contains(shown), "{program:?} {arguments:?}:\n{out}{err}");
         }
     }

@@ -47,7 +47,7 @@ pub fn sh(namespace: &Namespace, script: &str) -> String {
     // The shell of busybox would run its own `ip`.
     let output = namespace.enter(|| Command::new("bash").args(["-ec", script]).output().expect("bash"));
     assert!(output.status.success(), "{script}: {}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8_lossy(&output.stdout).into_owned()
+    String::from_utf8_lossy_owned(output.stdout)
 }
 
 fn at(address: impl ToString, port: u16) -> SocketAddr {

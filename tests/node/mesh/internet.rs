@@ -123,7 +123,7 @@ impl Home {
 pub fn nft(namespace: &Namespace, rules: &str) -> String {
     let output = namespace.enter(|| Command::new("nft").arg(format!("{rules}\n")).output()).expect("nft");
     assert!(output.status.success(), "{rules}: {}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8_lossy(&output.stdout).into_owned()
+    String::from_utf8_lossy_owned(output.stdout)
 }
 
 /// Connects `host` to the bridge in `switch`. The host's interface is called `wire`.

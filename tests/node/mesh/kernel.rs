@@ -58,7 +58,7 @@ fn a_foreign_link_is_left_alone() {
 
     for arguments in [["wg0"].as_slice(), &["wg0", "--down"]] {
         let output = node.run(arguments);
-        let text = String::from_utf8_lossy(&output.stderr).into_owned();
+        let text = String::from_utf8_lossy_owned(output.stderr);
         assert_eq!(output.status.code(), Some(78), "{text}");
         assert!(text.contains("is there already and is not ours (wireguard, alias clusteros:a stranger)"), "{text}");
     }

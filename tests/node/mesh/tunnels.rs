@@ -406,7 +406,7 @@ fn down_removes_the_mesh_names_also_from_a_mounted_hosts_file() {
             node.command_through(&before, &["wg0", "--down"]).output().expect("unshare")
         });
         assert!(output.status.success(), "{output:?}");
-        (String::from_utf8_lossy(&output.stderr).into_owned(), std::fs::read(&path).expect("hosts"))
+        (String::from_utf8_lossy_owned(output.stderr), std::fs::read(&path).expect("hosts"))
     };
     assert_eq!(down_while_mounted(""), (String::new(), theirs.to_vec()));
     let (stderr, left) = down_while_mounted(&format!("mount -o remount,bind,ro '{}' &&", path.display()));

@@ -105,7 +105,7 @@ fn open(
     match request.from {
         Some(from) if from != request.name => {
             // `--from` is either `ID` or `NAME/ID`.
-            let id = from.strip_prefix(&format!("{}/", request.name)).unwrap_or(from);
+            let id = from.trim_prefix(&format!("{}/", request.name));
             repository.choose(id)
         }
         _ => Ok(repository),

@@ -383,7 +383,7 @@ impl<'a> Run<'a> {
         let all = all.iter().map(|path| backup::unrooted(self.paths, path));
         // A machine has each kept directory at two paths, and volumes use the short one.
         let short = |path: PathBuf| match path.strip_prefix(backup::KEPT) {
-            Ok(inner) if !inner.as_os_str().is_empty() => Path::new("/").join(inner),
+            Ok(inner) if !inner.is_empty() => Path::new("/").join(inner),
             _ => path,
         };
         let lacking = all.filter(|path| !saved().any(|it| it.starts_with(path))).map(short);
@@ -578,7 +578,7 @@ impl<'a> Run<'a> {
         let path = source.path.to_string_lossy().into_owned();
         self.all.push(Snapshot {
             time: clock::unix_time(),
-            source: path.strip_prefix(&backup::root(self.paths)).unwrap_or(&path).to_owned(),
+            source: path.trim_prefix(&backup::root(self.paths)).to_owned(),
             path,
             node_id: self.writer.node_id.clone(),
             first_id: snapshot.id.clone(),

@@ -122,7 +122,7 @@ impl<'a> Selector<'a> {
 
         let mut sources = BTreeSet::from_iter(self.all.iter().flat_map(|it| [it.source.as_str(), it.path.as_str()]));
         for path in volumes.iter().filter_map(|it| it.to_str()) {
-            sources.extend([path, path.strip_prefix(&root).unwrap_or(path)]);
+            sources.extend([path, path.trim_prefix(&root)]);
         }
         Part::of(name, &sources, KEPT)
     }

@@ -120,7 +120,7 @@ pub(super) fn excluded(paths: &Paths, config: &Config, settings: &Backup, table:
 /// The `excluded` paths below `directory`, relative to it.
 pub(super) fn within(directory: &Path, excluded: &[PathBuf]) -> Vec<PathBuf> {
     let inner = excluded.iter().filter_map(|path| path.strip_prefix(directory).ok());
-    let inner = BTreeSet::from_iter(inner.filter(|path| !path.as_os_str().is_empty()));
+    let inner = BTreeSet::from_iter(inner.filter(|path| !path.is_empty()));
     inner.into_iter().map(Path::to_owned).collect()
 }
 

@@ -133,7 +133,7 @@ fn outside_volumes(paths: &Paths, source: &Path, inner: &Path) -> (PathBuf, Path
     let is_of_kept = source == Path::new(KEPT);
     let usual = joined(if is_of_kept { Path::new("/") } else { source }, inner);
     let kept = paths.resolve(Path::new(KEPT));
-    let in_kept = |path: &Path| kept.join(path.strip_prefix("/").unwrap_or(path));
+    let in_kept = |path: &Path| kept.join(path.trim_prefix("/"));
 
     if let Some(top) = part::kept_directory(&usual).map(Path::new) {
         let inode = |path: &Path| fs::metadata(path).ok().map(|it| (it.dev(), it.ino()));

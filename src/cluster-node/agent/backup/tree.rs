@@ -97,7 +97,7 @@ impl Tree {
             if rules.is_for_backup && is_cache(&directory) {
                 let path = directory.join(CACHE_TAG);
                 if let Ok(tag) = path.symlink_metadata() {
-                    (rules.visit)(path.strip_prefix(top).unwrap_or(&path), &tag);
+                    (rules.visit)(path.trim_prefix(top), &tag);
                     tree.add(&tag);
                 }
                 tree.caches.push(directory);
@@ -125,7 +125,7 @@ impl Tree {
         rules: &mut Rules,
         pending: &mut Vec<(PathBuf, Metadata)>,
     ) -> io::Result<()> {
-        let inner = directory.strip_prefix(top).unwrap_or(directory);
+        let inner = directory.trim_prefix(top);
         let excluded_here = rules.excluded.iter().filter(|path| path.parent() == Some(inner));
         let mut skipped = Vec::from_iter(excluded_here.filter_map(|path| path.file_name()));
         // The copies of a source that lies within this one may be at any depth.

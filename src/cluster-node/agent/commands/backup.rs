@@ -147,7 +147,7 @@ fn list_files(paths: &Paths, config: &Config, name: &str, args: &BackupArgs) -> 
     let selector = Selector::new(paths, config, &repository)?;
     let selection = selector.select(&restic, name, &at)?;
     let snapshot = selection.snapshot;
-    let top = name.strip_suffix(&selection.inner).unwrap_or(name).trim_end_matches('/');
+    let top = name.trim_suffix(&selection.inner).trim_end_matches('/');
 
     let mut printed = if args.json {
         print_text(&format!("{{\"version\": 1, \"backup\": {}, \"files\": [", json!(snapshot)))

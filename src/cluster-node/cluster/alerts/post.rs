@@ -109,7 +109,7 @@ fn signature(sender: &str) -> String {
 fn full_line(item: &Item) -> String {
     // Apps make a link of a URL even in plain text, so each URL is broken up.
     let text = printable(&item.text).replace("://", ":/ /");
-    let title = title(text.strip_prefix(ERROR_PREFIX).unwrap_or(&text));
+    let title = title(text.trim_prefix(ERROR_PREFIX));
     let text = match item.news {
         News::Recovery => {
             let what = match item.subject.kind {

@@ -253,7 +253,7 @@ pub fn host(target: &str, port: u16) -> Option<(String, u16)> {
     if let Ok(address) = target.parse::<SocketAddr>() {
         return Some((address.ip().to_string(), address.port()));
     }
-    let bare = target.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(target);
+    let bare = target.strip_circumfix('[', ']').unwrap_or(target);
     if bare.parse::<std::net::IpAddr>().is_ok() {
         return Some((bare.to_owned(), port));
     }

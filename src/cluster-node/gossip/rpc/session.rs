@@ -454,7 +454,7 @@ mod tests {
             bytes.extend_from_slice(session.output());
             session.wrote(session.output().len());
         }
-        String::from_utf8_lossy(&bytes).into_owned()
+        String::from_utf8_lossy_owned(bytes)
     }
 
     fn query(until: Time) -> Event {

@@ -197,7 +197,7 @@ fn first_unusual_message(log: &str) -> Option<&str> {
 /// The output of a program. The error has its name and its last message.
 fn output(command: &mut Command) -> io::Result<String> {
     let cause = match command.output() {
-        Ok(output) if output.status.success() => return Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
+        Ok(output) if output.status.success() => return Ok(String::from_utf8_lossy_owned(output.stdout)),
         Ok(output) if output.status.code().is_none() => "it has timed out, or was killed".to_owned(),
         Ok(output) => String::from_utf8_lossy(&output.stderr).lines().last().unwrap_or("it has failed").to_owned(),
         Err(error) => reason(&error),

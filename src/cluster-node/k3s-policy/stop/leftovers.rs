@@ -141,7 +141,7 @@ pub fn is_shim(exe: &str, root: &str) -> bool {
 /// The name of a program in k3s's data directory; `None` for any other program.
 fn bundled_program<'a>(exe: &'a str, root: &str) -> Option<&'a str> {
     // The kernel appends this suffix if the file was replaced while the program runs.
-    let exe = exe.strip_suffix(" (deleted)").unwrap_or(exe);
+    let exe = exe.trim_suffix(" (deleted)");
     let within = exe.strip_prefix(root)?.strip_prefix(DATA_DIR)?.strip_prefix("/data/")?;
     within.split_once("/bin/").map(|(_, name)| name)
 }

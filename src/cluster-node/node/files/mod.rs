@@ -262,7 +262,7 @@ fn is_stale(entry: &fs::DirEntry) -> bool {
 
 fn parent(path: &Path) -> &Path {
     match path.parent() {
-        Some(parent) if !parent.as_os_str().is_empty() => parent,
+        Some(parent) if !parent.is_empty() => parent,
         _ => Path::new("."),
     }
 }

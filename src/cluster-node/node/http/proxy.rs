@@ -101,7 +101,7 @@ impl Connector for Router {
         let host = details.uri.authority().and_then(|authority| authority.as_str().rsplit('@').next());
         let host = host.unwrap_or_default();
         let path = details.uri.path_and_query().map_or("", |path| path.as_str());
-        let path = path.strip_prefix('/').unwrap_or(path);
+        let path = path.trim_prefix('/');
         let mut after_method = format!(" http://{host}/{path} HTTP/1.1\r\n");
         if let Some(credentials) = proxy.credentials() {
             after_method.push_str(&format!("Proxy-Authorization: Basic {}\r\n", STANDARD.encode(credentials)));

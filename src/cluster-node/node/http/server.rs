@@ -85,7 +85,7 @@ mod tests {
         fs::write(&path, [7; 100_000]).unwrap();
         let url = serve(File::open(&path).unwrap(), Ipv4Addr::LOCALHOST, "lo").unwrap();
         fs::remove_file(&path).unwrap();
-        let address = url.strip_prefix("http://").and_then(|url| url.strip_suffix("/clusteros.upgrade")).unwrap();
+        let address = url.strip_circumfix("http://", "/clusteros.upgrade").unwrap();
 
         for _ in 0..2 {
             let mut client = TcpStream::connect(address).unwrap();

@@ -52,7 +52,7 @@ fn join_failure(error: &str) -> Option<JoinFailure> {
         Some((_address, reason)) => reason,
         None => message,
     };
-    let cause = Cause::from(reason.strip_prefix("connect: ").unwrap_or(reason));
+    let cause = Cause::from(reason.trim_prefix("connect: "));
     Some(JoinFailure { target: target.to_owned(), connected, cause })
 }
 

@@ -221,7 +221,7 @@ fn places_with_data(paths: &Paths, config: &Config) -> Vec<String> {
     places.extend(host_paths(paths).iter().map(|path| {
         // A machine has each kept directory at two paths.
         let shown = unrooted(paths, path);
-        paths.resolve(&Path::new("/").join(shown.strip_prefix(KEPT).unwrap_or(&shown)))
+        paths.resolve(&Path::new("/").join(shown.trim_prefix(KEPT)))
     }));
 
     // The files of a share are another computer's, and a look at them blocks while that is down.

@@ -28,7 +28,7 @@ pub fn format(time: UnixTime) -> String {
 
 /// Parses a day, a minute or a second, and returns its last second. The text is a prefix of what [`format()`] writes.
 pub fn parse_end(text: &str) -> Option<UnixTime> {
-    let text = text.strip_suffix('Z').unwrap_or(text);
+    let text = text.trim_suffix('Z');
     // The lengths of a date, of a date with minutes, and of one with seconds.
     if ![10, 16, 19].contains(&text.len()) {
         return None;

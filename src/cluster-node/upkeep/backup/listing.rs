@@ -42,7 +42,7 @@ pub fn parse(json: &str, own_root: &str) -> Result<Vec<Snapshot>, serde_json::Er
     let roots = BTreeMap::from_iter(all.iter().filter_map(root_of));
     for snapshot in &mut all {
         let root = roots.get(&snapshot.node_id).map_or(own_root, String::as_str);
-        snapshot.source = snapshot.path.strip_prefix(root).unwrap_or(&snapshot.path).to_owned();
+        snapshot.source = snapshot.path.trim_prefix(root).to_owned();
     }
 
     copy::apply_records(&mut all);

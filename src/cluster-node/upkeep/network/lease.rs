@@ -52,7 +52,7 @@ impl Lease {
         }
 
         let domains = format!("{} {}", text("search"), text("domain"));
-        let domains = domains.split(' ').map(|name| name.strip_suffix('.').unwrap_or(name));
+        let domains = domains.split(' ').map(|name| name.trim_suffix('.'));
         let prefix = match text("mask").parse::<u8>() {
             Ok(prefix @ 1..=32) => prefix,
             _ => DEFAULT_PREFIX,

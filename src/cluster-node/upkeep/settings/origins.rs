@@ -116,5 +116,5 @@ fn by_plain_keys(file: Value) -> BTreeMap<String, Value> {
 
 /// A key without the prefix of its stored form.
 fn plain(key: &str) -> &str {
-    key.strip_prefix("roles.capabilities.").unwrap_or(key)
+    key.trim_prefix("roles.capabilities.")
 }

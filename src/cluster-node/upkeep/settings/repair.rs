@@ -85,7 +85,7 @@ pub fn leaked_key(config: &Config, membership: &Stored) -> Option<Finding> {
 /// The machine that a file is for, in lower case; `None` if it is no repair file.
 pub fn target(file_name: &str) -> Option<String> {
     let name = file_name.to_ascii_lowercase();
-    let name = name.strip_suffix(".txt").unwrap_or(&name).strip_prefix("repair-")?;
+    let name = name.trim_suffix(".txt").strip_prefix("repair-")?;
     name.strip_suffix(".yaml").or_else(|| name.strip_suffix(".yml")).map(str::to_owned)
 }
 

@@ -17,7 +17,7 @@ pub struct BootEntry {
 impl BootEntry {
     /// Parses a file name; `None` if it is not a boot entry of ClusterOS.
     pub fn parse(name: &str) -> Option<BootEntry> {
-        let name = name.strip_prefix("clusteros-")?.strip_suffix(".conf")?;
+        let name = name.strip_circumfix("clusteros-", ".conf")?;
         let Some((version, count)) = name.split_once('+') else {
             return Some(BootEntry { version: name.parse().ok()?, tries_left: None });
         };

@@ -106,7 +106,7 @@ impl BootLoader {
             BootLoader::Grub => ("version=", "\n"),
         };
         let text = String::from_utf8_lossy(content);
-        text.split_inclusive('\n').find_map(|line| line.strip_prefix(prefix)?.strip_suffix(suffix)?.parse().ok())
+        text.split_inclusive('\n').find_map(|line| line.strip_circumfix(prefix, suffix)?.parse().ok())
     }
 
     /// Whether a file has the name of an entry of ClusterOS.
@@ -150,8 +150,8 @@ fn block_value<'a>(text: &'a str, key: &str) -> Option<&'a str> {
 }
 
 fn version_of_block(name: &str) -> Option<Version> {
-    let name = name.strip_prefix("clusteros-")?.strip_suffix(".env")?;
-    name.strip_suffix("+trial").unwrap_or(name).parse().ok()
+    let name = name.strip_circumfix("clusteros-", ".env")?;
+    name.trim_suffix("+trial").parse().ok()
 }
 
 /// The script that makes `grub.cfg` start a kernel with this command line. The line is split as the kernel splits it:

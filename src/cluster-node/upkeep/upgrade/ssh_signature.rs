@@ -152,7 +152,7 @@ fn refused(cause: &str) -> base::Error {
 
 /// Decodes the armor. Unlike `ssh_key`, this takes lines of any length, as ssh-keygen does.
 fn decode(text: &[u8]) -> Option<Vec<u8>> {
-    let body = std::str::from_utf8(text).ok()?.trim_end().strip_prefix(BEGIN)?.strip_suffix(END)?;
+    let body = std::str::from_utf8(text).ok()?.trim_end().strip_circumfix(BEGIN, END)?;
     STANDARD.decode(body.split_whitespace().collect::<String>()).ok()
 }
 

@@ -73,7 +73,7 @@ pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, NotText> {
     let text = match utf16(bytes) {
         Some(letters) => Cow::Owned(letters.collect()),
         None => {
-            let bytes = bytes.strip_prefix(UTF8_MARK).unwrap_or(bytes);
+            let bytes = bytes.trim_prefix(UTF8_MARK);
             let invalid = |error: Utf8Error| NotText::after(bytes.get(..error.valid_up_to()).unwrap_or_default());
             Cow::Borrowed(str::from_utf8(bytes).map_err(invalid)?)
         }

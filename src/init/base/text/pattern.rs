@@ -38,7 +38,7 @@ fn split_first(text: &str) -> Option<(char, &str)> {
 /// The rest of `pattern`, if its first element matches `letter`.
 fn after_match(pattern: &str, letter: char, is_same: fn(char, char) -> bool) -> Option<&str> {
     let (first, rest) = split_first(pattern)?;
-    let members = rest.strip_prefix('!').unwrap_or(rest);
+    let members = rest.trim_prefix('!');
     // A set ends at the next `]`, unless that `]` is its first member.
     if first == '['
         && let Some((end, _)) = members.match_indices(']').find(|(at, _)| *at > 0)

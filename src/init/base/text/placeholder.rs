@@ -16,7 +16,7 @@ pub fn variable(text: &str) -> Option<&str> {
 /// The length of the variable at the start of `text`.
 pub fn variable_length(text: &str) -> Option<usize> {
     let rest = text.strip_prefix('$')?;
-    let bare = rest.strip_prefix('{').unwrap_or(rest);
+    let bare = rest.trim_prefix('{');
     let is_in_name = |letter: char| letter.is_ascii_uppercase() || letter.is_ascii_digit() || letter == '_';
     let name_length = bare.find(|letter| !is_in_name(letter)).unwrap_or(bare.len());
     let has_name = name_length > 0 && !bare.starts_with(|first: char| first.is_ascii_digit());

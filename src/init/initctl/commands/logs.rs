@@ -328,11 +328,11 @@ impl Printer {
             self.buffer.extend_from_slice(b" | ");
         }
 
-        let text = entry.text.strip_suffix(b"\n").unwrap_or(&entry.text);
+        let text = entry.text.trim_suffix(b"\n");
         let text = if cat { text_after_time(text, &entry.time) } else { text };
         if self.escape_controls {
             let write = if self.coloured { escape_keeping_colours } else { escape };
-            write(text.strip_suffix(b"\r").unwrap_or(text), &mut self.buffer);
+            write(text.trim_suffix(b"\r"), &mut self.buffer);
         } else {
             self.buffer.extend_from_slice(text);
         }

@@ -147,7 +147,7 @@ fn warn_of_replaced(target: &Target, status: &Status) {
     let root = target.root();
     for path in paths(&root, status).unwrap_or_default() {
         if fs::metadata(&path).is_ok_and(|metadata| metadata.nlink() == 0) {
-            let name = path.strip_prefix(&root).unwrap_or(&path).display().to_string();
+            let name = path.trim_prefix(&root).display().to_string();
             let next = "start the container anew, and mount the directory of the file instead";
             warn!(
                 "/{} is still the old file: it is mounted by itself, and was replaced outside; {next}",

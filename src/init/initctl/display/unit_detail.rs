@@ -75,7 +75,7 @@ pub fn detail(status: &Status, unit: &UnitStatus, limit: usize, colours: bool) -
 fn with_states<'a>(status: &Status, names: impl Iterator<Item = &'a str>) -> Option<String> {
     let shown: Vec<String> = names
         .map(|name| {
-            let bare = name.strip_suffix('?').unwrap_or(name);
+            let bare = name.trim_suffix('?');
             let unit = status.units.iter().find(|unit| unit.name == bare);
             unit.map_or_else(|| name.to_owned(), |unit| format!("{name} ({})", unit.state))
         })
@@ -87,7 +87,7 @@ fn with_states<'a>(status: &Status, names: impl Iterator<Item = &'a str>) -> Opt
 fn dependents<'a>(status: &'a Status, name: &str) -> impl Iterator<Item = &'a str> {
     let needs = move |other: &&UnitStatus| {
         let mut links = other.needs.iter().chain(&other.binds);
-        links.any(|link| link.strip_suffix('?').unwrap_or(link) == name)
+        links.any(|link| link.trim_suffix('?') == name)
     };
     status.units.iter().filter(needs).map(|other| other.name.as_str())
 }

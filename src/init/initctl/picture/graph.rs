@@ -61,7 +61,7 @@ impl Node {
         let index_of = |name: &str| status.units.iter().position(|other| other.name == name);
         let mut edges = Vec::new();
         for need in &unit.needs {
-            let name = need.strip_suffix('?').unwrap_or(need);
+            let name = need.trim_suffix('?');
             let Some(to) = index_of(name) else { continue };
             edges.push(Edge { to, kind: EdgeKind::Needs { optional: need.ends_with('?') } });
         }

@@ -355,7 +355,7 @@ fn read_tail(target: &Target, unit: &str, count: u64, range: TimeRange) -> io::R
     {
         let mut line = Vec::new();
         escape(entry.text.trim_ascii_end(), &mut line);
-        lines.push(String::from_utf8_lossy(&line).into_owned());
+        lines.push(String::from_utf8_lossy_owned(line));
     }
     Ok(lines)
 }

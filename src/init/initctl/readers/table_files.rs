@@ -97,7 +97,7 @@ fn decode(path: &Path, bytes: io::Result<Vec<u8>>) -> base::Result<(String, Stri
 /// The paths of the files that a reload reads.
 pub(crate) fn paths(root: &Path, status: &Status) -> base::Result<Vec<PathBuf>> {
     match &status.table.file {
-        Some(file) => Ok(vec![root.join(file.strip_prefix('/').unwrap_or(file))]),
+        Some(file) => Ok(vec![root.join(file.trim_prefix('/'))]),
         None => node_table_paths(root, &mut |text| warn!("{text}")),
     }
 }

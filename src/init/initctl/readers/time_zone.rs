@@ -88,7 +88,7 @@ impl Zones {
     /// The warning for `job`, if its times depend on a zone that is unknown.
     pub fn warning(&mut self, job: &str, schedule: &str, name: Option<&str>) -> Option<String> {
         let zone = self.missing_zone(schedule, name)?;
-        let directory = self.root.join(self.directory.strip_prefix("/").unwrap_or(&self.directory));
+        let directory = self.root.join(self.directory.trim_prefix("/"));
         let next = if directory.read_dir().is_ok_and(|mut zones| zones.next().is_some()) {
             format!("check its spelling against the files in {}", printable(&self.directory.to_string_lossy()))
         } else {
@@ -103,7 +103,7 @@ impl Zones {
             let exists = self.root.join(LOCAL_TIME.trim_start_matches('/')).symlink_metadata().is_ok();
             return if exists { self.read_file(Path::new(LOCAL_TIME)) } else { Some(TimeZone::utc()) };
         };
-        let name = name.strip_prefix(':').unwrap_or(name);
+        let name = name.trim_prefix(':');
         if let Some(zone) = self.read_file(&self.directory.join(name)) {
             return Some(zone);
         }
@@ -118,7 +118,7 @@ impl Zones {
     /// Reads the file `path` of the node. `/etc/localtime` is mostly an absolute link, which must not leave the root of
     /// a container that is read from its host.
     fn read_file(&self, path: &Path) -> Option<TimeZone> {
-        let plain = || read_bytes(&self.root.join(path.strip_prefix("/").unwrap_or(path)), 0);
+        let plain = || read_bytes(&self.root.join(path.trim_prefix("/")), 0);
         let bytes = if self.root == Path::new("/") {
             plain()
         } else {

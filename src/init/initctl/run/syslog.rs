@@ -12,7 +12,7 @@ const TIMEOUT: Option<Duration> = Some(Duration::from_secs(1));
 pub(super) fn send(prefix: &str, bytes: &[u8]) -> io::Result<()> {
     let header = format!("<{}>supervisord: {prefix}", libc::LOG_USER | libc::LOG_INFO);
     let lines = bytes.split_inclusive(|byte| *byte == b'\n');
-    let mut messages = lines.map(|line| [header.as_bytes(), line.strip_suffix(b"\n").unwrap_or(line)].concat());
+    let mut messages = lines.map(|line| [header.as_bytes(), line.trim_suffix(b"\n")].concat());
 
     let socket = UnixDatagram::unbound()?;
     if socket.connect(SOCKET).is_ok() {

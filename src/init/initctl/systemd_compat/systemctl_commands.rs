@@ -144,7 +144,7 @@ fn escape_controls(text: &str) -> String {
         escape(line.as_bytes(), &mut out);
         out.push(b'\n');
     }
-    String::from_utf8_lossy(&out).into_owned()
+    String::from_utf8_lossy_owned(out)
 }
 
 /// `is-active`: prints the state of each unit.

@@ -244,7 +244,7 @@ fn substitute(word: &str, known: &Variables) -> Vec<Vec<Piece>> {
             }
             None => {
                 text.push('$');
-                rest = after.strip_prefix('$').unwrap_or(after);
+                rest = after.trim_prefix('$');
             }
         }
     }

@@ -51,7 +51,7 @@ impl UnitFile {
         let mut section = "";
         let lines = logical_lines(text);
         for line in lines.iter().map(|line| line.trim()) {
-            if let Some(name) = line.strip_prefix('[').and_then(|line| line.strip_suffix(']')) {
+            if let Some(name) = line.strip_circumfix('[', ']') {
                 section = name;
             } else if let Some((key, value)) = line.split_once('=') {
                 let [section, key, value] = [section, key, value].map(|part| part.trim().to_owned());

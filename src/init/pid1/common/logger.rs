@@ -128,7 +128,7 @@ fn as_json(line: &[u8]) -> Option<Vec<u8>> {
 
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let millis = u64::try_from(now.as_millis()).unwrap_or(0);
-    let line = Line { text: line.strip_suffix(b"\n").unwrap_or(line), goes_on: false };
+    let line = Line { text: line.trim_suffix(b"\n"), goes_on: false };
 
     let mut json = Vec::new();
     output::format_json(&stamp(millis), output::INIT, true, line, &mut json);

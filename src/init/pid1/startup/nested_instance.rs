@@ -44,7 +44,7 @@ pub fn warn_of_unread_table(chosen: Option<&Path>) {
 
 /// Whether the path `file` leads to the same file for `pid` as for us. `pid` may have another root directory.
 fn is_same(pid: i32, file: &Path) -> bool {
-    let theirs = Path::new(&format!("/proc/{pid}/root")).join(file.strip_prefix("/").unwrap_or(file));
+    let theirs = Path::new(&format!("/proc/{pid}/root")).join(file.trim_prefix("/"));
     identity(file).is_some_and(|ours| identity(&theirs) == Some(ours))
 }
 

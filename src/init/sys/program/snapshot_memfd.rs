@@ -309,7 +309,7 @@ impl SnapshotFile {
         let length = usize::try_from(self.header().answer_length.load(Ordering::Acquire)).unwrap_or(0);
         let bytes: Vec<u8> =
             self.header().answer.iter().take(length).map(|byte| byte.load(Ordering::Relaxed)).collect();
-        String::from_utf8_lossy(&bytes).into_owned()
+        String::from_utf8_lossy_owned(bytes)
     }
 
     /// Writes `bytes` at the offset `at`.

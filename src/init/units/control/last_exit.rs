@@ -18,7 +18,7 @@ impl ExitReason {
             ExitReason::Lost => "not known".to_owned(),
             ExitReason::Signal { signal, core } => {
                 let name = signal::name(signal);
-                let name = name.strip_prefix("signal ").unwrap_or(&name);
+                let name = name.trim_prefix("signal ");
                 format!("signal {name}{}", if core { CORE_DUMPED } else { "" })
             }
             ExitReason::OutOfMemory => OUT_OF_MEMORY.to_owned(),
@@ -31,7 +31,7 @@ impl ExitReason {
             return ExitReason::OutOfMemory;
         }
 
-        let without_core = text.strip_suffix(CORE_DUMPED).unwrap_or(text);
+        let without_core = text.trim_suffix(CORE_DUMPED);
         let known = match without_core.split_once(' ') {
             Some(("exit", code)) => code.parse().ok().map(ExitReason::Code),
             Some(("signal", name)) => signal::parse(name)

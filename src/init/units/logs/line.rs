@@ -31,7 +31,7 @@ pub fn format_for_terminal(name: &str, width: usize, line: Line<'_>, out: &mut V
     }
     out.extend(*b" | ");
 
-    let text = if line.goes_on { line.text } else { line.text.strip_suffix(b"\r").unwrap_or(line.text) };
+    let text = if line.goes_on { line.text } else { line.text.trim_suffix(b"\r") };
     escape_keeping_colours(text, out);
     end_line(line, out);
 }

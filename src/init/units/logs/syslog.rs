@@ -80,8 +80,8 @@ fn rfc_5424(message: &[u8]) -> Option<(Vec<u8>, &[u8])> {
     }
 
     let text = after_data(rest)?;
-    let text = text.strip_prefix(b" ").unwrap_or(text);
-    let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text);
+    let text = text.trim_prefix(b" ");
+    let text = text.trim_prefix("\u{feff}".as_bytes());
 
     let mut tag = Vec::new();
     if name != b"-" {
@@ -127,7 +127,7 @@ mod tests {
     fn line(message: &[u8]) -> String {
         let mut out = Vec::new();
         format(message, &mut out);
-        String::from_utf8_lossy(&out).into_owned()
+        String::from_utf8_lossy_owned(out)
     }
 
     #[test]

@@ -83,7 +83,7 @@ fn volume(name: &str) -> Volume {
         Some(NOTHING_FOUND) => output.stderr.is_empty() && output.stdout.is_empty(),
         _ => false,
     });
-    let text = output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default();
+    let text = output.map(|output| String::from_utf8_lossy_owned(output.stdout)).unwrap_or_default();
     let value = |key: &str| text.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix('='));
     let fallback = if has_nothing { None } else { Some("unknown") };
     let signature = value("ID_FS_TYPE").or(value("ID_PART_TABLE_TYPE")).or(fallback);
@@ -106,7 +106,7 @@ fn decode(text: &str) -> String {
         }
         bytes.extend_from_slice(rest.as_bytes());
     }
-    String::from_utf8_lossy(&bytes).into_owned()
+    String::from_utf8_lossy_owned(bytes)
 }
 
 #[cfg(test)]

@@ -39,7 +39,7 @@ pub fn command(paths: &Paths, words: &[&str]) -> Result<(), Failure> {
     let usage = || Failure::usage("unable to read the command line; run 'node-agent help config'");
     let seconds = |text: &str| text.parse().map(Duration::from_secs).map_err(|_| usage());
     let is_forced = words.starts_with(&["--force"]);
-    let words = words.strip_prefix(&["--force"]).unwrap_or(words);
+    let words = words.trim_prefix(&["--force"]);
 
     match words {
         ["check"] => commands::check(paths),

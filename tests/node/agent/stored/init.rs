@@ -22,7 +22,7 @@ fn the_shipped_table_has_all_its_units() {
     for release in Release::since("0.1.0a") {
         let file = "etc/cluster-os/units.toml";
         let text = release.text(file);
-        let names: Vec<_> = text.lines().filter_map(|line| line.strip_prefix("[unit.")?.strip_suffix(']')).collect();
+        let names: Vec<_> = text.lines().filter_map(|line| line.strip_circumfix("[unit.", ']')).collect();
         assert!(names.contains(&"node-agent"), "{names:?}");
         assert_eq!(Vec::from_iter(table(&release, file).units.iter().map(|unit| unit.name.as_str())), names);
     }

@@ -110,7 +110,7 @@ fn run(site: &Site, variables: &str, arguments: &str) -> (bool, String) {
     command.args(["--mount", "bash", "-ec", &script]);
     let output =
         kit::seen_output(format_args!("{arguments}"), site.host().enter(|| command.output()).expect("unshare"));
-    (output.status.success(), String::from_utf8_lossy(&output.stdout).into_owned())
+    (output.status.success(), String::from_utf8_lossy_owned(output.stdout))
 }
 
 /// Those of the `ports` at which the neighbour gets a connection.

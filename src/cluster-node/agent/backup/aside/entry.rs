@@ -23,7 +23,7 @@ pub(super) fn changed_at(entry: &Metadata) -> UnixTime {
 /// A handle of the entry itself, whatever its type. No link is followed: a pod can replace any of its directories by a
 /// link to those of the node.
 pub(super) fn locate(top: impl AsFd, path: &Path) -> io::Result<File> {
-    let path = if path.as_os_str().is_empty() { Path::new(".") } else { path };
+    let path = if path.is_empty() { Path::new(".") } else { path };
     let flags = OFlag::O_PATH | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
     Ok(openat2(top, path, OpenHow::new().flags(flags).resolve(ResolveFlag::RESOLVE_NO_SYMLINKS))?.into())
 }

@@ -310,7 +310,7 @@ fn lines_of(child: &mut Child) -> Receiver<Line> {
 fn forward_lines(pipe: impl Read + Send + 'static, wrap: fn(String) -> Line, sender: SyncSender<Line>) {
     thread::spawn(move || {
         for bytes in BufReader::new(pipe).split(b'\n').map_while(Result::ok) {
-            let line = wrap(String::from_utf8_lossy(&bytes).into_owned());
+            let line = wrap(String::from_utf8_lossy_owned(bytes));
             if sender.send(line).is_err() {
                 break;
             }

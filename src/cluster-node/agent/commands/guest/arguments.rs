@@ -94,7 +94,7 @@ fn name(text: &str) -> Result<String, &'static str> {
 /// Parses `HOST[:PORT]`.
 pub(super) fn endpoint(text: &str) -> Result<Endpoint, String> {
     config::value::target(text).map_err(|invalid| invalid.to_string())?;
-    let bare = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(text);
+    let bare = text.strip_circumfix('[', ']').unwrap_or(text);
     if let Ok(address) = bare.parse::<Ipv6Addr>() {
         return Ok(Endpoint { host: format!("[{address}]"), port: None });
     }

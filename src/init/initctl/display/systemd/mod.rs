@@ -148,7 +148,7 @@ pub fn is_starting_up(status: &Status) -> bool {
 /// Whether the dependency `need` names a unit that cannot become ready. `blocked` has the units that wait for one.
 fn cannot_be_met(status: &Status, need: &str, blocked: &BTreeSet<&str>) -> bool {
     let is_optional = need.ends_with('?');
-    let name = need.strip_suffix('?').unwrap_or(need);
+    let name = need.trim_suffix('?');
     let Some(unit) = status.units.iter().find(|unit| unit.name == name) else { return false };
     match Health::of(unit.state) {
         Health::Idle => !is_optional,

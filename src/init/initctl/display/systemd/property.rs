@@ -227,7 +227,7 @@ fn wanted_names(unit: &UnitStatus) -> Vec<&str> {
 pub(super) fn all_dependencies(unit: &UnitStatus) -> Vec<&str> {
     let dependencies = unit.needs.iter().chain(&unit.binds).chain(&unit.wants);
     let mut names: Vec<&str> = Vec::new();
-    for name in dependencies.map(|name| name.strip_suffix('?').unwrap_or(name)) {
+    for name in dependencies.map(|name| name.trim_suffix('?')) {
         if !names.contains(&name) {
             names.push(name);
         }

@@ -90,5 +90,5 @@ fn output(command: &mut Command) -> Result<String, Error> {
     if !output.status.success() {
         return Err(Error::new(FAILURE, format!("{program} has failed")));
     }
-    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+    Ok(String::from_utf8_lossy_owned(output.stdout))
 }

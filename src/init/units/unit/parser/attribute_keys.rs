@@ -210,7 +210,7 @@ pub fn capabilities(field: &mut Field<'_>, draft: &mut Draft) {
     let mut set = 0_u64;
     for (name, at) in names {
         let upper = name.to_ascii_uppercase();
-        let bare = upper.strip_prefix("CAP_").unwrap_or(&upper);
+        let bare = upper.trim_prefix("CAP_");
         match CAPABILITIES.iter().position(|known| *known == bare) {
             Some(bit) if set & (1 << bit) != 0 => field.refuse(at, "it is listed twice", "remove one"),
             Some(bit) => set |= 1 << bit,
