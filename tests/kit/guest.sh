@@ -55,7 +55,7 @@ build() {
     }
     program=$(sed -n 's/.*Executable .*(\(.*\))$/\1/p' "$work/cargo")
     case $program in /*) ;; *) program=$repo/$program ;; esac
-    bin=${program%/deps/*}
+    bin=${program%/build/*}
 }
 
 # `choose TAG...` prints the names of the tests in $program that have one of these tags. The default is `guest`.

@@ -26,8 +26,8 @@ else
     install_packages qemu-system-aarch64:qemu-system-arm qemu-aarch64:qemu-user
     cross_cargo arm64 test --locked --no-default-features --features ctl \
         --test ns --no-run --message-format json-render-diagnostics >"$work/cargo"
-    program=$(sed -n 's/.*"executable":"\([^"]*\/deps\/ns-[^"]*\)".*/\1/p' "$work/cargo")
-    bin=${program%/deps/*} emulator=(qemu-aarch64)
+    program=$(sed -n 's/.*"executable":"\([^"]*\/out\/ns-[^"]*\)".*/\1/p' "$work/cargo")
+    bin=${program%/build/*} emulator=(qemu-aarch64)
 fi
 
 prepare_build
