@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::net::{IpAddr, UdpSocket};
+use std::ops::Range;
+use std::thread;
 
 use clusteros_init::network::wg::{Links, forwarding};
 use nix::mount::{MsFlags, mount};
@@ -210,25 +212,29 @@ fn an_invitation_has_both_versions_of_ip() {
     });
 }
 
-/// The kernel sends a long table in parts, and interrupts the dump if the table changes between two of them.
+/// The kernel sends a long table in parts, and marks the dump as interrupted if the table changes between two of them.
 #[test]
-fn addresses_are_read_while_others_change() {
+fn addresses_are_read_while_others_are_added() {
     need!(no_network());
 
     let address = |number: u32| IpAddr::V4((0x0a09_0000 + number).into());
     let [node, _other] = pair(["", ""]);
-    change_wire(&node, async |links, wire| {
-        for number in 0..1000 {
-            links.add_address(wire, address(number), 32).await?;
-        }
+    let add = |numbers: Range<u32>| {
+        change_wire(&node, async |links, wire| {
+            for number in numbers {
+                links.add_address(wire, address(number), 32).await?;
+            }
+            Ok(())
+        });
+    };
+    add(0..3000);
 
-        let writer = Links::open()?;
-        for number in 1000..1010 {
-            let (found, added) = tokio::join!(links.every_address(), writer.add_address(wire, address(number), 32));
-            added?;
-            let found: BTreeSet<IpAddr> = found?.iter().map(|assigned| assigned.address).collect();
-            assert!((0..number).all(|earlier| found.contains(&address(earlier))));
+    thread::scope(|scope| {
+        let writer = scope.spawn(|| add(3000..5000));
+        while !writer.is_finished() {
+            let found = node.namespace.enter(|| block_on(async { Links::open()?.every_address().await }));
+            let found: BTreeSet<IpAddr> = found.expect("addresses").iter().map(|one| one.address).collect();
+            assert!((0..3000).all(|number| found.contains(&address(number))));
         }
-        Ok(())
     });
 }

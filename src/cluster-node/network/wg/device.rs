@@ -5,6 +5,7 @@ use std::io;
 use futures_util::{FutureExt, StreamExt};
 use netlink_packet_route::route::{RouteAttribute, RouteMessage};
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
+use netlink_sys::{AsyncSocket, Socket, TokioSocket};
 use nix::net::if_::if_indextoname;
 use rtnetlink::MulticastGroup;
 use rtnetlink::packet_core::NetlinkPayload;
@@ -179,6 +180,16 @@ pub async fn changes(name: &str) -> Result<Changes, Error> {
     Changes::listen(Some(name))
 }
 
+/// `rtnetlink::new_multicast_connection` would hide the errno.
+fn subscribe(groups: &[MulticastGroup]) -> io::Result<TokioSocket> {
+    let socket = Socket::new(libc::NETLINK_ROUTE)?;
+    socket.bind_auto()?;
+    for group in groups {
+        socket.add_membership(*group as u32)?;
+    }
+    TokioSocket::from_socket(socket)
+}
+
 impl Changes {
     /// Subscribes to the changes of the interface `name`, or of all interfaces. Must be called inside a tokio runtime.
     pub fn listen(name: Option<&str>) -> Result<Changes, Error> {
@@ -200,9 +211,8 @@ impl Changes {
 
     /// Subscribes to these groups of netlink messages; without a `name`, every interface counts.
     fn of(groups: &[MulticastGroup], name: Option<&str>) -> Result<Changes, Error> {
-        let opened = rtnetlink::new_multicast_connection(groups);
-        let (connection, _, messages) =
-            opened.map_err(|cause| Error::refused("listening for changes of links", cause))?;
+        let socket = subscribe(groups).map_err(|cause| Error::refused("listening for changes of links", cause))?;
+        let (connection, _, messages) = rtnetlink::from_socket(socket);
         let messages = messages.map(|received| match received.map(|(message, _)| message.payload) {
             Ok(NetlinkPayload::InnerMessage(message)) => event(&message),
             _ => LinkEvent::Any,

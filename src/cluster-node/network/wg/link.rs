@@ -1,10 +1,9 @@
 //! The interfaces, addresses and routes of this network namespace, over rtnetlink.
 
-use std::future::ready;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use futures_util::{Stream, StreamExt, TryStreamExt};
+use futures_util::TryStreamExt;
 use netlink_packet_route::AddressFamily;
 use netlink_packet_route::address::{AddressAttribute, AddressMessage};
 use netlink_packet_route::link::{
@@ -14,17 +13,16 @@ use netlink_packet_route::link::{
 use netlink_packet_route::route::{
     RouteAddress, RouteAttribute, RouteFlags, RouteHeader, RouteMessage, RouteProtocol, RouteScope,
 };
-use rtnetlink::proto::NetlinkProtoError;
+use netlink_sys::{AsyncSocket, TokioSocket};
 use rtnetlink::{AddressMessageBuilder, LinkMessageBuilder, LinkUnspec, LinkVlan, LinkWireguard, RouteMessageBuilder};
 use tokio::task::AbortHandle;
 
+use super::dump;
 use mesh::peers::network;
 use node::underlay::VIRTUAL_IP_LABEL;
 
 /// The metric of the routes that the kernel makes with IPv6 addresses (IP6_RT_PRIO_ADDRCONF).
 const KERNEL_METRIC: u32 = 256;
-/// Maximum number of reads of a table that changes while it is read.
-const MAX_DUMP_ATTEMPTS: usize = 20;
 
 /// Whether the message is about the virtual IP.
 pub(super) fn is_virtual_ip(address: &AddressMessage) -> bool {
@@ -86,9 +84,11 @@ impl Drop for Links {
 impl Links {
     /// Opens a connection. The error is that of the socket.
     pub fn open() -> io::Result<Links> {
-        let (connection, handle, _) = rtnetlink::new_connection()?;
+        // `rtnetlink::new_connection` would hide the errno.
+        let socket = TokioSocket::new(libc::NETLINK_ROUTE)?;
         // Without this option an error contains the whole request.
-        connection.set_cap_ack(true)?;
+        socket.socket_ref().set_cap_ack(true)?;
+        let (connection, handle, _) = rtnetlink::from_socket(socket);
         Ok(Links { handle, task: tokio::spawn(connection).abort_handle() })
     }
 
@@ -104,8 +104,7 @@ impl Links {
     }
 
     pub async fn all(&self) -> io::Result<Vec<Link>> {
-        let found = dump(|| self.handle.link().dump().execute()).await?;
-        Ok(found.iter().map(parse_link).collect())
+        Ok(dump::links()?.iter().map(parse_link).collect())
     }
 
     /// Creates a WireGuard interface of the kernel. EEXIST if an interface of any kind has the name, EOPNOTSUPP if the
@@ -179,7 +178,7 @@ impl Links {
     async fn set_only(&self, index: u32, family: AddressFamily, address: IpAddr, prefix: u8) -> io::Result<bool> {
         let mut present = false;
         let mut changed = false;
-        for old in self.addresses(index).await?.into_iter().filter(|old| old.header.family == family) {
+        for old in addresses_of(index)?.into_iter().filter(|old| old.header.family == family) {
             match local(&old) {
                 Some(own) if own == address && old.header.prefix_len == prefix => present = true,
                 Some(IpAddr::V6(own)) if own.is_unicast_link_local() => {}
@@ -202,7 +201,7 @@ impl Links {
 
     /// Removes `address` from an interface. It is not an error if the interface does not have it.
     pub async fn remove_address(&self, index: u32, address: IpAddr) -> io::Result<()> {
-        for old in self.addresses(index).await?.into_iter().filter(|old| local(old) == Some(address)) {
+        for old in addresses_of(index)?.into_iter().filter(|old| local(old) == Some(address)) {
             self.handle.address().del(old).execute().await.map_err(cause)?;
         }
         Ok(())
@@ -211,7 +210,7 @@ impl Links {
     /// Like [`Links::remove_address`], but the same address with another prefix length stays.
     pub async fn remove_prefix(&self, index: u32, address: IpAddr, prefix: u8) -> io::Result<()> {
         let is_match = |old: &AddressMessage| local(old) == Some(address) && old.header.prefix_len == prefix;
-        match self.addresses(index).await?.into_iter().find(is_match) {
+        match addresses_of(index)?.into_iter().find(is_match) {
             Some(old) => self.handle.address().del(old).execute().await.map_err(cause),
             None => Ok(()),
         }
@@ -230,7 +229,7 @@ impl Links {
 
     /// Removes the virtual IP from an interface. It is not an error if the address has lapsed.
     pub async fn remove_virtual_ip(&self, index: u32) -> io::Result<()> {
-        for old in self.addresses(index).await?.into_iter().filter(is_virtual_ip) {
+        for old in addresses_of(index)?.into_iter().filter(is_virtual_ip) {
             match self.handle.address().del(old).execute().await.map_err(cause) {
                 Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable => {}
                 result => result?,
@@ -241,26 +240,17 @@ impl Links {
 
     /// Whether the interface `index` has `address`.
     pub async fn has(&self, index: u32, address: IpAddr) -> io::Result<bool> {
-        Ok(self.addresses(index).await?.iter().any(|one| local(one) == Some(address)))
-    }
-
-    async fn addresses(&self, index: u32) -> io::Result<Vec<AddressMessage>> {
-        dump(|| self.handle.address().dump().match_ifindex(index).execute()).await
+        Ok(addresses_of(index)?.iter().any(|one| local(one) == Some(address)))
     }
 
     /// All addresses of all interfaces.
     pub async fn every_address(&self) -> io::Result<Vec<AssignedAddress>> {
-        let found = dump(|| self.handle.address().dump().execute()).await?;
-        Ok(found.iter().filter_map(AssignedAddress::parse).collect())
+        Ok(dump::addresses()?.iter().filter_map(AssignedAddress::parse).collect())
     }
 
     /// All IPv4 routes of all tables.
     pub async fn routes(&self) -> io::Result<Vec<RouteMessage>> {
-        self.routes_of(AddressFamily::Inet).await
-    }
-
-    pub(super) async fn routes_of(&self, family: AddressFamily) -> io::Result<Vec<RouteMessage>> {
-        dump(|| self.handle.route().dump().match_family(family).execute()).await
+        dump::routes(AddressFamily::Inet)
     }
 
     /// The route that a packet to `address` takes, by all rules and tables.
@@ -275,7 +265,7 @@ impl Links {
     /// interface's own address.
     pub async fn route(&self, index: u32, source: IpAddr, prefix: u8) -> io::Result<Option<RouteMessage>> {
         let Some((network, prefix)) = network(source, prefix) else { return Ok(None) };
-        let all = self.routes_of(network.into()).await?;
+        let all = dump::routes(network.into())?;
         Ok(all.into_iter().find(|route| is_route_to(route, index, network, prefix)))
     }
 
@@ -339,27 +329,10 @@ impl Links {
     }
 }
 
-/// Reads a table of the kernel. A change interrupts the dump, as when a pod starts; then it is repeated.
-async fn dump<T, S>(request: impl Fn() -> S) -> io::Result<Vec<T>>
-where
-    S: Stream<Item = Result<T, rtnetlink::Error>>,
-{
-    use rtnetlink::Error::{IncompleteDump, NetlinkError};
-
-    for _ in 0..MAX_DUMP_ATTEMPTS {
-        match request().filter(|entry| ready(!is_unreadable(entry))).try_collect().await {
-            Err(IncompleteDump) => {}
-            // The socket still has the rest of the interrupted dump.
-            Err(NetlinkError(error)) if error.to_io().raw_os_error() == Some(libc::EBUSY) => {}
-            result => return result.map_err(cause),
-        }
-    }
-    Err(io::Error::new(io::ErrorKind::Interrupted, "the kernel's table changes while it is read"))
-}
-
-/// Whether the library cannot parse this entry. Another program's link or route must not hide all the others.
-fn is_unreadable<T>(entry: &Result<T, rtnetlink::Error>) -> bool {
-    matches!(entry, Err(rtnetlink::Error::NetlinkProtoError(NetlinkProtoError::MalformedMessage { .. })))
+fn addresses_of(index: u32) -> io::Result<Vec<AddressMessage>> {
+    let mut all = dump::addresses()?;
+    all.retain(|address| address.header.index == index);
+    Ok(all)
 }
 
 /// A route in the main table.

@@ -6,6 +6,7 @@
 #[cfg(feature = "userspace")]
 mod buffer_pool;
 mod device;
+mod dump;
 mod endpoint_probe;
 mod error;
 pub mod forwarding;

@@ -7,6 +7,7 @@ use std::net::IpAddr;
 use netlink_packet_route::AddressFamily;
 use netlink_packet_route::route::{RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteMetric};
 
+use super::dump;
 use super::link::{Links, cause, static_route};
 
 /// The metric by which an MTU route is recognised.
@@ -17,7 +18,7 @@ impl Links {
     pub async fn mtu_routes(&self, index: u32) -> io::Result<BTreeMap<IpAddr, u32>> {
         let mut found = BTreeMap::new();
         for family in [AddressFamily::Inet, AddressFamily::Inet6] {
-            let routes = self.routes_of(family).await?;
+            let routes = dump::routes(family)?;
             found.extend(routes.iter().filter_map(|route| parse(route, index)));
         }
         Ok(found)
