@@ -121,6 +121,9 @@ green() {
     [ "$(tail -n 1 /tmp/check)" = active ] || because "k3s is $(tail -n 1 /tmp/check)"
 }
 
+# A container's process has a second pid, in its namespace. Names would not tell: the guest has a logd of its own.
+has_container_processes() { grep -qsE '^NSpid:(\s+[0-9]+){2}' /proc/[0-9]*/status; }
+
 # Checks that pods outlive k3s, that stopping the unit k3s-pods removes all traces of them, and that the stopped node
 # leaves nothing on the host.
 nothing_is_left() {
@@ -137,11 +140,12 @@ nothing_is_left() {
     ! grep -E 'kubepods|/run/k3s|kubelet/pods|cni|flannel|shim' /tmp/after ||
         because "left: $(grep -E 'kubepods|/run/k3s|kubelet/pods|cni|flannel|shim' /tmp/after | head -n 1)" || return
 
+    has_container_processes || because "the running node has no processes" || return
     podman stop node1 || return
     [ "$(podman inspect --format '{{.State.ExitCode}}' node1)" = 0 ] ||
         because "it ended with $(podman inspect --format '{{.State.ExitCode}}' node1)" || return
     has_log_line 'everything is down after' || because "its last line is $(lines | tail -n 1)" || return
-    ! pgrep 'gossipd|k3s|containerd-shim|logd|node-agent' || because "processes are left" || return
+    ! has_container_processes || because "processes are left" || return
     ! find /sys/fs/cgroup -path '*libpod*' -name 'k3s*' | grep . || because "cgroups are left" || return
     ! grep -E '^pods |/run/k3s' /proc/mounts || because "mounts are left"
 }
