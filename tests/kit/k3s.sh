@@ -2,7 +2,8 @@
 # The fake k3s, for tests that need no pods. It needs only busybox and tests/kit/api-server.
 #
 # `fake_k3s` of api-server.sh and `kit::fake_k3s` write a copy with a test's settings. Those are lines of shell. They may
-# set `version`, and replace the functions `start` and `answer`. api-server/k3s_process.rs has the variables of the process.
+# set `version`, and replace the functions `start`, `answer` and `last_heartbeat`. api-server/k3s_process.rs has the
+# variables of the process.
 : "${version:=v1.36.2+k3s1}"
 data=/var/lib/rancher/k3s
 program=$(readlink -f "$0")
@@ -84,6 +85,18 @@ list_nodes() {
     done
 }
 
+# Prints the time of the last report of each kubelet.
+last_heartbeat() { date -u +%Y-%m-%dT%H:%M:%SZ; }
+
+# Turns the table of `list_nodes` into a NodeList.
+nodes_as_json() {
+    awk -v heartbeat="$(last_heartbeat)" 'BEGIN { printf "{\"items\": [" }
+        { printf "%s{\"metadata\": {\"name\": \"%s\"}, \"status\": {\"conditions\": [", (NR > 1 ? ", " : ""), $1
+          printf "{\"type\": \"Ready\", \"status\": \"%s\", ", ($2 == "Ready" ? "True" : "False")
+          printf "\"lastHeartbeatTime\": \"%s\"}]}}", heartbeat }
+        END { print "]}" }'
+}
+
 # `save_snapshot NAME` writes a file with just what node-agent verifies: the magic number of bbolt, the key of the
 # token, and the checksum.
 save_snapshot() {
@@ -101,6 +114,7 @@ case $* in
 'api '*) answer "$2" "$3" ;;
 *--help) ;;
 'kubectl get nodes --no-headers'*) get "$(server_with_nodes)/nodes" ;;
+'kubectl get nodes --output=json'*) get "$(server_with_nodes)/nodes" | nodes_as_json ;;
 'etcd-snapshot save --name '*) save_snapshot "$4" ;;
 server | agent | 'server '* | 'agent '*) start "$@" ;;
 esac

@@ -20,15 +20,19 @@ five_nodes() {
         [ "$(grep -c '^node. .* kernel ' "$checks/said")" = 5 ]
 }
 
-# node-agent refuses to start k3s unless the cgroup controller `memory` is available.
+# node-agent refuses to start k3s unless the cgroup controller `memory` is available. Only in this guest may a node change
+# the sysctls of its host, so this also checks that `down` restores them.
 k3s_on_overlayfs() {
     local -x LAB_STATE=/srv/lab
     local status=0
+    sysctl -w vm.overcommit_memory=0 || return
     images/lab.sh up 1 --k3s /test/k3s &&
-        images/lab.sh exec 1 grep -w memory /sys/fs/cgroup/cgroup.subtree_control ||
+        images/lab.sh exec 1 grep -w memory /sys/fs/cgroup/cgroup.subtree_control &&
+        grep -x 1 /proc/sys/vm/overcommit_memory ||
         status=$?
     images/lab.sh down --purge
-    return "$status"
+    [ "$status" = 0 ] || return "$status"
+    grep -x 0 /proc/sys/vm/overcommit_memory || because "the sysctls are not restored"
 }
 
 # `passes SUITE TEST...` runs these tests of a Rust suite, one at a time.

@@ -621,9 +621,12 @@ key_alone() {
 # Prints the timestamp of each log line on standard input, in milliseconds since the epoch.
 stamp() { cut -d ' ' -f 1 | date -f - +%s%3N; }
 
-# k3s 1.35 and later refuse cgroup v1, which this host may use. The stand-in accepts it, so the nodes ignore this
-# preflight check.
-old_cgroups=cgroup-v2
+# `k3s_knobs STATE K [KNOB...]` writes the knobs of a node with the fake k3s, which must leave the host's sysctls alone.
+# It ignores two preflight checks, since the fake accepts cgroup v1, and starts no pod.
+k3s_knobs() {
+    mkdir -p "$1/node$2" || return
+    printf '%s\n' private-sysctls NODE_K3S_IGNORE=cgroup-v2,oom-score "${@:3}" >"$1/node$2/knobs"
+}
 
 shared_values() {
     (cd /proc/sys && cat vm/overcommit_memory vm/panic_on_oom kernel/panic{,_on_oops} kernel/keys/root_max* fs/inotify/max_user_*)
@@ -656,11 +659,7 @@ kubernetes() {
     fake_k3s "$checks/fake-k3s" || return
     lab down || return
     before=$(shared_values)
-    for k in 1 2 3; do
-        mkdir -p "$state/node$k"
-        # The preflight check `oom-score` is ignored too, since this test starts no pod.
-        echo "NODE_K3S_IGNORE=$old_cgroups,oom-score" >"$state/node$k/knobs"
-    done
+    for k in 1 2 3; do k3s_knobs "$state" "$k"; done
 
     said=$(LAB_WAIT="" LAB_STATE=$state lab up 3 --k3s "$checks/fake-k3s" 2>&1) || ended=1
     echo "$said"
@@ -683,12 +682,33 @@ kubernetes() {
         because "cgroups are left: $(find /sys/fs/cgroup -name "${LAB_BRIDGE}n*" | head -n 3)"
 }
 
+# A Node that is Ready from before its restart may become NotReady at kubelet's first report, so `lab up` waits for that.
+# Here the report comes before the third question.
+kubernetes_reports_late() {
+    local state=$checks/late k ended=0 asked
+    # shellcheck disable=SC2016 # the node's shell expands it
+    fake_k3s "$checks/fake-k3s" 'last_heartbeat() {
+        echo >>/run/asked
+        if [ "$(wc -l </run/asked)" -lt 3 ]; then echo 2020-01-01T00:00:00Z; else date -u +%Y-%m-%dT%H:%M:%SZ; fi
+    }' || return
+    lab down || return
+    for k in 1 2; do k3s_knobs "$state" "$k"; done
+
+    LAB_WAIT="" LAB_STATE=$state lab up 2 --k3s "$checks/fake-k3s" || ended=1
+    asked=$(LAB_STATE=$state lab exec 1 grep -c '' /run/asked) || true
+    LAB_STATE=$state lab down --purge
+
+    [ "$ended" = 0 ] || because "not every node is Ready" || return
+    [ "$asked" = 3 ] || because "the lab was up after ${asked:-no} questions"
+}
+
 # Checks that `lab up` stops waiting and shows the reason when the k3s server fails permanently. The agents would wait
 # for it for ever.
 kubernetes_refused() {
-    local state=$checks/refused began=$SECONDS said ended=0
+    local state=$checks/refused began=$SECONDS k said ended=0
     fake_k3s "$checks/fake-k3s" || return
     lab down || return
+    for k in 1 2; do k3s_knobs "$state" "$k"; done
     mkdir -p "$state/node1/etc"
     echo 'k3s: {server: {disabel: [traefik]}}' >"$state/node1/etc/node.yaml"
 
@@ -709,10 +729,7 @@ expect() {
     local state=$checks/expect k founder_config ended=0
     fake_k3s "$checks/fake-k3s" || return
     lab down || return
-    for k in 1 2 3; do
-        mkdir -p "$state/node$k"
-        printf '%s\n' -NODE_BOOTSTRAP NODE_JOIN=lan NODE_EXPECT=3 "NODE_K3S_IGNORE=$old_cgroups" >"$state/node$k/knobs"
-    done
+    for k in 1 2 3; do k3s_knobs "$state" "$k" -NODE_BOOTSTRAP NODE_JOIN=lan NODE_EXPECT=3; done
 
     LAB_STATE=$state lab up 3 --k3s "$checks/fake-k3s" || ended=1
     within "$generous" all_init_or_join "$state" || ended=1
@@ -812,6 +829,7 @@ check real-serf real_serf
 check alone alone
 check key-alone key_alone
 check kubernetes kubernetes
+check kubernetes-reports-late kubernetes_reports_late
 check kubernetes-refused kubernetes_refused
 check expect expect
 check grow-after-a-rotation grow_after_a_rotation
