@@ -173,13 +173,13 @@ table() {
     [ "$all" = "$wanted" ] && [ "$ready" = "$members" ]
 }
 
-# `has_reported_ready K` succeeds if the list of Nodes on standard input has node K as Ready, by a report of its present
-# kubelet. After a restart a Node is still Ready from before, until the new kubelet reports that it is not yet.
+# `has_reported_ready K NODES` succeeds if that NodeList has node K as Ready, by a report of its present kubelet.
+# After a restart a Node is still Ready from before, until the new kubelet reports that it is not yet.
 has_reported_ready() {
     local began
     began=$(ask "$1" /run/cluster-os/status.json '.units[] | select(.name == "k3s") | (.since - .ready_ms) / 1000 | floor')
-    jq -e --arg name "node$1" --argjson began "$began" 'any(.items[] | select(.metadata.name == $name).status.conditions[];
-        .type == "Ready" and .status == "True" and (.lastHeartbeatTime | fromdate) >= $began)' >/dev/null 2>&1
+    jq -en --arg name "node$1" --argjson began "$began" 'any(inputs.items[] | select(.metadata.name == $name).status.conditions[];
+        .type == "Ready" and .status == "True" and (.lastHeartbeatTime | fromdate) >= $began)' <<<"$2" >/dev/null 2>&1
 }
 
 # `kubernetes_has_settled K...` succeeds if these nodes are all Ready, or if the k3s of one has failed. PID 1 does not
@@ -191,7 +191,7 @@ kubernetes_has_settled() {
     [ -z "${states// up/}" ] || return 1
 
     listed=$(kubectl get nodes --output=json --request-timeout=10s -- "$@" 2>/dev/null) || return 1
-    for k; do has_reported_ready "$k" <<<"$listed" || return 1; done
+    for k; do has_reported_ready "$k" "$listed" || return 1; done
 }
 
 # `join_kubernetes K...` waits until those of these nodes that run k3s are Ready in Kubernetes. On a busy host a server
