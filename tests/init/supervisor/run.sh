@@ -804,6 +804,8 @@ replaced_table() {
     start_with_log_file
     local directory
     directory=$(echo /run/initctl-run-*)
+    # Our units could restore the directory before PID 1 has seen the other user's.
+    pkill -STOP --parent $! --exact initctl
     chown nobody /run
     "${nobody[@]}" mv "$directory" /run/moved
     "${nobody[@]}" mkdir "$directory"
