@@ -44,5 +44,5 @@ new_node() {
 is_accepted() { [[ $(on "$1" node-agent restore --yes "${@:2}" 2>&1) == *'the restore goes on'* ]]; }
 
 is_one_of_three() {
-    jq -e '[.nodes[].name] | sort == ["node1", "node2", "node3"]' <<<"$(on "$1" node-agent nodes --json)"
+    jq -en '[input.nodes[].name] | sort == ["node1", "node2", "node3"]' <<<"$(on "$1" node-agent nodes --json)"
 }
