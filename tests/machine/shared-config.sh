@@ -30,8 +30,8 @@ signed() {
     cat "$3" &&
         ssh_with_agent b "$2" node-agent config statement - <"$3" | ssh-keygen -q -Y sign -n clusteros-config -f "$run/$1"
 }
-# `all_have SERIAL COUNT` succeeds if node1 shows COUNT machines with this version in force.
-all_have() { [ "$(inside node-agent nodes | grep -cE "^node.* $1-[0-9a-f]{6}$")" = "$2" ]; }
+# `all_have SERIAL COUNT` succeeds if node1 shows COUNT machines with this version in force. Two spaces end a column.
+all_have() { [ "$(inside node-agent nodes | grep -cE "^node.* $1-[0-9a-f]{6}(  |$)")" = "$2" ]; }
 confirms() { has "$(ssh_with_agent b "$1" node-agent config confirm </dev/null)" 'confirmed, and stored'; }
 
 stored_keys() {
