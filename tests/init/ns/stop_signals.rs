@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use clusteros_init::units::control::signal::FORCE_SHUTDOWN;
 use kit::need;
-use kit::{Node, Plan};
+use kit::{Node, Plan, SOON, wait_until};
 
 /// The script of a server. `sh @/script NAME` appends the stop signals that it gets to the file NAME, and exits once
 /// the file `end` or `NAME.end` exists.
@@ -201,13 +201,16 @@ fn the_child_of_a_killed_orphan_gets_term() {
 #[test]
 fn the_orphans_of_a_stopped_command_have_as_long_as_the_runtime_waits() {
     need!(kit::no_namespaces());
-    // The last node is asked twice.
     let nodes = [&[][..], &["-c"], &[]].map(|options| {
         let node = start_behind_a_shell(Plan::new("slow"), options, SLOW);
+        let shell = kit::children(node.pid)[0];
         node.signal(libc::SIGTERM);
         node.wait_for("got", "TERM");
+        wait_until("the shell is reaped", SOON, || !kit::children(node.pid).contains(&shell));
         node
     });
+    // The last node is asked twice. Until PID 1 has handled the shell's exit, it would forward that to the group.
+    nodes[2].wait_idle();
     nodes[2].signal(libc::SIGTERM);
 
     // The orphan of a command that has ended by itself is killed, although its time began later.
