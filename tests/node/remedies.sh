@@ -359,7 +359,10 @@ copied_disk() {
     connects
 }
 
-forget_and_invite() { rm -r "$scratch/$1/var/lib/cluster-os" && write_invitation "$1"; }
+forget_and_invite() {
+    line=${line%%, remove /var/lib/cluster-os*} type_remedy "$1" || return
+    rm -r "$scratch/$1/var/lib/cluster-os" && write_invitation "$1"
+}
 # The seed removes a node that is still running.
 removed_node() {
     on_host "$seed" node-agent remove "$pc" || return

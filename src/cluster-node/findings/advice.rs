@@ -46,6 +46,8 @@ impl Supervisor {
         for (unit, service) in SERVICES {
             text = text.replace(&format!("look at the unit {unit}"), &format!("see 'initctl logs {unit}'"));
             text = text.replace(&format!("initctl logs {unit}"), &format!("journalctl -u {service}"));
+            // systemctl always waits.
+            text = text.replace(&format!("'initctl stop {unit} --wait'"), &format!("'initctl stop {unit}'"));
             for verb in ["start", "stop", "restart", "status"] {
                 text = text.replace(&format!("'initctl {verb} {unit}'"), &format!("'systemctl {verb} {service}'"));
             }
@@ -69,6 +71,7 @@ mod tests {
         for (written, under_systemd) in [
             ("give it the key, then restart this node", "give it the key, then run 'systemctl restart clusteros-node'"),
             ("run 'initctl restart node-agent'", "run 'systemctl restart clusteros-node'"),
+            ("run 'initctl stop node-agent --wait'", "run 'systemctl stop clusteros-node'"),
             ("look at the unit wg0", "see 'journalctl -u clusteros-wg0'"),
             ("'initctl status' says why", "'systemctl status clusteros-node' says why"),
             ("correct it and start the node again", "correct it and run 'systemctl restart clusteros-node'"),

@@ -174,8 +174,8 @@ impl Display for Dispute {
         write!(
             f,
             "{ours} and {theirs} have expelled each other: this node follows {ours}, and {peer} follows {theirs}; choose \
-             the side to keep, run 'node-agent invite' there, and restart each node of the other side with that key; on \
-             one that was expelled, remove /var/lib/cluster-os first"
+             the side to keep, run 'node-agent invite' there, and restart each node of the other side with that key; \
+             one that was expelled comes back only as a new node, as its status says"
         )
     }
 }

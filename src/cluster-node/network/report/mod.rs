@@ -336,11 +336,13 @@ impl Document {
     }
 }
 
-/// The message for an expelled node: `by` is the node that expelled it.
+/// The message for an expelled node: `by` is the node that expelled it. The agent stops first, because it restores a
+/// deleted `expelled` at once, and `rm -r` then fails.
 pub fn expelled(by: &str) -> String {
     format!(
         "{by} has expelled this node: after 'remove' or 'expel' the others refuse its identity for good; as a new \
-         node it may come back: remove /var/lib/cluster-os, and give it the key of 'node-agent invite' on a member; if \
-         it ran k3s, also remove /var/lib/rancher (with its local volumes) and /etc/rancher; then restart this node"
+         node it may come back: run 'initctl stop node-agent --wait', remove /var/lib/cluster-os, and give it the key \
+         of 'node-agent invite' on a member; if it ran k3s, also remove /var/lib/rancher (with its local volumes) and \
+         /etc/rancher; then restart this node"
     )
 }
