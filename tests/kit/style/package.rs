@@ -1,5 +1,6 @@
-//! Checks which crates PID 1 is linked with.
+//! Checks which crates the programs are linked with.
 
+use std::collections::BTreeSet;
 use std::process::Command;
 
 use super::source::{Finding, repo};
@@ -38,7 +39,7 @@ const AT_BUILD_TIME: &[&str] = &["proc-macro2", "quote", "serde_derive", "syn", 
 fn unlisted_crates(tree: &str) -> Vec<Finding> {
     let names = tree.lines().filter_map(|line| line.split_whitespace().next());
     let known = |name: &&str| LINKED.contains(name) || AT_BUILD_TIME.contains(name);
-    let strange: std::collections::BTreeSet<_> = names.filter(|name| !known(name)).collect();
+    let strange: BTreeSet<_> = names.filter(|name| !known(name)).collect();
     strange.into_iter().map(|name| Finding(format!("{name}: not in PID 1"))).collect()
 }
 
@@ -66,6 +67,17 @@ fn pid_1_is_linked_with_little() {
 #[test]
 fn gossipd_is_not_linked_with_clap() {
     kit::assert_lacks(cargo_tree(&["--no-default-features", "--features", "gossip"]), "clap");
+}
+
+/// Otherwise the tests compile that crate again, and all that depend on it.
+#[test]
+fn no_dev_dependency_adds_a_feature_to_a_crate_of_the_programs() {
+    let crates = |edges| {
+        let tree = cargo_tree(&["--format", "{p} [{f}]", "-e", edges]);
+        BTreeSet::from_iter(tree.lines().map(|line| line.trim_end_matches(" (*)").to_owned()))
+    };
+    let changed = Vec::from_iter(&crates("normal") - &crates("dev"));
+    assert!(changed.is_empty(), "the tests add a feature to {changed:?}; enable it always, in Cargo.toml");
 }
 
 #[test]
