@@ -89,3 +89,30 @@ fn datagrams_stay_apart_whatever_their_size() {
         }
     }
 }
+
+/// Of all contents of a datagram, one in 65,535 has that checksum.
+#[test]
+fn a_datagram_whose_checksum_is_zero_arrives_over_ipv6() {
+    need!(no_wireguard());
+    let (one, two, _agents, _) = pair();
+    assert!(one.reaches(&two), "no connectivity");
+
+    let port = 7000;
+    let bind = |node: &Node| node.namespace.enter(|| UdpSocket::bind((node.ula, port))).expect("a socket");
+    let (source, sink) = (bind(&one), bind(&two));
+    sink.set_read_timeout(Some(SOON)).expect("a timeout");
+
+    // The datagram has two bytes, which bring the sum of the pseudo header and the UDP header to all ones.
+    let length = 10;
+    let headers = [one.ula.segments(), two.ula.segments(), [0, length, 0, 17, port, port, length, 0]];
+    let sum = headers.as_flattened().iter().fold(0_u16, |sum, word| {
+        let (sum, carry) = sum.overflowing_add(*word);
+        sum + u16::from(carry)
+    });
+    let datagram = (!sum).to_be_bytes();
+    source.send_to(&datagram, (two.ula, port)).expect("sent");
+
+    let mut buffer = [0; 2];
+    receive(|| sink.recv(&mut buffer)).expect("the datagram");
+    assert_eq!(buffer, datagram);
+}

@@ -70,7 +70,10 @@ impl PacketSplitter {
             if header.flags & NEEDS_CHECKSUM != 0 {
                 // The checksum field contains the sum of the pseudo header, and is added with the rest.
                 let sum = checksum(packet.get(start..)?, 0);
-                put(packet, start + usize::from(header.csum_offset), !sum);
+                // In UDP a zero means that there is no checksum, and IPv6 drops such a datagram. All ones is the same
+                // number in ones' complement, so the kernel writes that for every protocol.
+                let field = if sum == u16::MAX { u16::MAX } else { !sum };
+                put(packet, start + usize::from(header.csum_offset), field);
             }
             self.parts.push(SegmentBuffer(self.pool.copy(packet)));
             self.sizes.push(packet.len());
