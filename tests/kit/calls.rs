@@ -1,6 +1,24 @@
-//! The names of system calls on x86-64.
+//! The names of system calls.
 
 use nix::libc;
+
+/// The calls that arm64 lacks.
+#[cfg(target_arch = "x86_64")]
+const X86_64_ONLY: &[(i64, &str)] = &[
+    (libc::SYS_open, "open"),
+    (libc::SYS_poll, "poll"),
+    (libc::SYS_mkdir, "mkdir"),
+    (libc::SYS_rmdir, "rmdir"),
+    (libc::SYS_unlink, "unlink"),
+    (libc::SYS_rename, "rename"),
+    (libc::SYS_readlink, "readlink"),
+    (libc::SYS_chmod, "chmod"),
+    (libc::SYS_access, "access"),
+    (libc::SYS_arch_prctl, "arch_prctl"),
+    (libc::SYS_epoll_wait, "epoll_wait"),
+];
+#[cfg(not(target_arch = "x86_64"))]
+const X86_64_ONLY: &[(i64, &str)] = &[];
 
 /// The name of a system call that PID 1 uses, or the number of another one.
 pub fn name(call: i64) -> String {
@@ -10,7 +28,6 @@ pub fn name(call: i64) -> String {
         (libc::SYS_write, "write"),
         (libc::SYS_close, "close"),
         (libc::SYS_openat, "openat"),
-        (libc::SYS_open, "open"),
         (libc::SYS_fcntl, "fcntl"),
         (libc::SYS_statx, "statx"),
         (libc::SYS_newfstatat, "newfstatat"),
@@ -31,16 +48,10 @@ pub fn name(call: i64) -> String {
         (libc::SYS_clone3, "clone3"),
         (libc::SYS_clone, "clone"),
         (libc::SYS_ppoll, "ppoll"),
-        (libc::SYS_poll, "poll"),
         (libc::SYS_pipe2, "pipe2"),
         (libc::SYS_prctl, "prctl"),
         (libc::SYS_chdir, "chdir"),
-        (libc::SYS_mkdir, "mkdir"),
-        (libc::SYS_rmdir, "rmdir"),
-        (libc::SYS_unlink, "unlink"),
         (libc::SYS_unlinkat, "unlinkat"),
-        (libc::SYS_rename, "rename"),
-        (libc::SYS_readlink, "readlink"),
         (libc::SYS_getdents64, "getdents64"),
         (libc::SYS_memfd_create, "memfd_create"),
         (libc::SYS_uname, "uname"),
@@ -49,11 +60,9 @@ pub fn name(call: i64) -> String {
         (libc::SYS_bind, "bind"),
         (libc::SYS_setsockopt, "setsockopt"),
         (libc::SYS_recvmsg, "recvmsg"),
-        (libc::SYS_chmod, "chmod"),
         (libc::SYS_ioctl, "ioctl"),
         (libc::SYS_execveat, "execveat"),
         (libc::SYS_mount, "mount"),
-        (libc::SYS_access, "access"),
         (libc::SYS_faccessat, "faccessat"),
         (libc::SYS_getpid, "getpid"),
         (libc::SYS_getppid, "getppid"),
@@ -62,15 +71,13 @@ pub fn name(call: i64) -> String {
         (libc::SYS_madvise, "madvise"),
         (libc::SYS_ftruncate, "ftruncate"),
         (libc::SYS_statfs, "statfs"),
-        (libc::SYS_arch_prctl, "arch_prctl"),
         (libc::SYS_prlimit64, "prlimit64"),
         (libc::SYS_set_tid_address, "set_tid_address"),
         (libc::SYS_pidfd_open, "pidfd_open"),
         (libc::SYS_epoll_create1, "epoll_create1"),
-        (libc::SYS_epoll_wait, "epoll_wait"),
         (libc::SYS_epoll_ctl, "epoll_ctl"),
         (libc::SYS_pidfd_send_signal, "pidfd_send_signal"),
     ];
-    let found = known.into_iter().find(|(number, _)| *number == call);
-    found.map_or_else(|| format!("call {call}"), |(_, name)| name.to_owned())
+    let found = known.iter().chain(X86_64_ONLY).find(|(number, _)| *number == call);
+    found.map_or_else(|| format!("call {call}"), |(_, name)| (*name).to_owned())
 }
