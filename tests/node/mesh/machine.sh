@@ -7,6 +7,8 @@
 set -euo pipefail
 # shellcheck source=tests/kit/guest.sh
 . "$(dirname "${BASH_SOURCE[0]}")/../../kit/guest.sh"
+# shellcheck source=tests/kit/api-server.sh
+. "$repo/tests/kit/api-server.sh"
 
 need mesh 'mesh on a kernel with WireGuard' bash ip nft wg wg-quick
 # shellcheck disable=SC2086 # an option and its value
@@ -19,6 +21,9 @@ strip -o "$root/mesh/mesh" "$program"
 for name in node-agent gossipd; do
     strip -o "$root/mesh/$name" "${LAB_BIN:-$bin}/$name"
 done
+# The tests look for this program where it was built.
+server=$(api_server)
+install -D --strip "$server" "$root$server"
 # The tests compare our implementation with these tools.
 mkdir -p "$root"/usr/{bin,lib,lib64}
 ln -s usr/lib "$root/lib" && ln -s usr/lib64 "$root/lib64"
