@@ -321,14 +321,12 @@ fn directories_are_created_and_symlinks_of_users_are_not_followed() {
     assert_eq!(owner("real"), 0);
     assert_eq!(owner("real/new"), 3333);
 
-    // Only on x86-64 does PID 1 replace the error texts of libc.
-    let links = if cfg!(target_arch = "x86_64") { "symbolic links encountered" } else { "levels of symbolic links" };
     for (name, cause) in [
-        ("link", format!("theirs/link: too many {links} (links are not followed in a folder")),
-        ("sticky", format!("all/link: too many {links} (links are not followed in a folder")),
-        ("foreign", "all/foreign: operation not permitted (it may belong to another user".to_owned()),
+        ("link", "theirs/link: too many symbolic links encountered (links are not followed in a folder"),
+        ("sticky", "all/link: too many symbolic links encountered (links are not followed in a folder"),
+        ("foreign", "all/foreign: operation not permitted (it may belong to another user"),
     ] {
-        node.wait_for("out", &cause);
+        node.wait_for("out", cause);
         node.wait_state(name, "backoff");
     }
     assert_eq!(owner("secret"), 0);
