@@ -15,6 +15,16 @@ mkdir -p "$out"
 exec 8>"$out/lock"
 flock 8
 
+# `share_build_tools SOURCES` gives those sources our versions of the crates that run only during the build. Most other
+# crates depend on them, so a patch release of one has half of the dependencies compiled again.
+share_build_tools() {
+    local crate ours
+    for crate in proc-macro2 syn@3 cc; do
+        ours=$(cargo pkgid --locked "$crate")
+        (cd "$1" && cargo update --quiet "$crate" --precise "${ours##*@}")
+    done
+}
+
 # The sources are outside of the repository, since cargo would take them for a part of its workspace.
 scratch=$(mktemp -d)
 trap 'rm -rf "$scratch"' EXIT
@@ -24,6 +34,7 @@ for release in "${@:2}"; do
     mkdir -p "$sources" "$out/$release.new"
     # cargo detects changes by mtime, so --touch gives the extracted files the current time.
     git archive "$(commit_of "$release")" | tar -x --touch -C "$sources"
+    [ "$profile" != dev ] || share_build_tools "$sources"
 
     # The build shares the common build directory, which may have the dependencies already. The wrapper gives the old
     # crates other hashes there, so they replace no crate of this checkout. Debug information is off, since otherwise
