@@ -783,6 +783,22 @@ lost_disk_after_a_rotation() {
     mesh_pings
 }
 
+# The node's key is in a variable, which `lab exec` does not pass on. A key in node.yaml would have no effect.
+expelled_node_returns() {
+    lab down --purge || return
+    nodes=(1 2)
+    mesh_pings || return
+    lab exec 1 node-agent expel node2 || return
+    within "$generous" advises 2 'create its container anew with that CLUSTER_AUTH_KEY' || return
+
+    lab stop 2 || return
+    rm -r "$LAB_STATE/node2/lib" || return
+    lab start 2 || return
+
+    mesh_pings
+}
+advises() { has "$(lab exec "$1" node-agent status)" "$2"; }
+
 many() {
     lab down || return
     mapfile -t nodes < <(seq 20)
@@ -834,5 +850,6 @@ check kubernetes-refused kubernetes_refused
 check expect expect
 check grow-after-a-rotation grow_after_a_rotation
 check lost-disk-after-a-rotation lost_disk_after_a_rotation
+check expelled-node-returns expelled_node_returns
 if [ -n "${LAB_NIGHTLY:-}" ]; then check twenty many; fi
 summary

@@ -1,12 +1,13 @@
 //! The paths of the agent's files.
 
-use std::fs::File;
+use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
 use config::Platform;
 use findings::advice::{NODE_SERVICE, RESTART, Supervisor};
 use sys::file::lock::{self, Holder};
 use units::control::status::{AGENT_LOCK_FILE, LOCK_FILE};
+use zeroize::Zeroizing;
 
 /// The paths of the agent's files, all below one root.
 #[derive(Clone, Debug)]
@@ -178,13 +179,34 @@ impl Paths {
         let supervisor = self.supervisor();
         // The services of systemd get no variables, so they are configured like a machine.
         let platform = if supervisor == Supervisor::Systemd { Platform::Machine } else { self.platform() };
-        let text = match overriding_variable(text) {
+        let text = match self.overriding_variable(text) {
             Some(name) if platform == Platform::Container => {
                 text.replace(RESTART, &format!("then create its container anew with that {name} and its volume"))
             }
             _ => platform.advice(text),
         };
         supervisor.advice(&text)
+    }
+
+    /// The environment variable that overrides the setting which `advice` tells the owner to change. While it is set, an
+    /// edit of node.yaml has no effect.
+    fn overriding_variable(&self, advice: &str) -> Option<&'static str> {
+        // Each pair has the words by which advice names a setting, and the variable that overrides the setting.
+        let settings = [("'node-agent invite'", "CLUSTER_AUTH_KEY"), ("NODE_ADVERTISE", "NODE_ADVERTISE")];
+        let needs_restart = |words| advice.lines().any(|line| line.contains(words) && line.contains(RESTART));
+        settings
+            .into_iter()
+            .find(|(words, name)| needs_restart(*words) && self.has_variable(name))
+            .map(|(_, name)| name)
+    }
+
+    /// Whether this process or PID 1 has a value for the variable. `docker exec` gives a command the container's
+    /// variables, but SSH, sudo and the lab do not.
+    fn has_variable(&self, name: &str) -> bool {
+        let of_pid_1 = Zeroizing::new(fs::read(self.root.join("proc/1/environ")).unwrap_or_default());
+        let prefix = format!("{name}=");
+        let sets_it = |entry: &[u8]| entry.strip_prefix(prefix.as_bytes()).is_some_and(|value| !value.is_empty());
+        std::env::var_os(name).is_some_and(|value| !value.is_empty()) || of_pid_1.split(|byte| *byte == 0).any(sets_it)
     }
 
     /// The ids of the last rollouts in which this node has taken part.
@@ -333,14 +355,4 @@ impl Paths {
     pub fn resolve(&self, path: &Path) -> PathBuf {
         self.root.join(path.trim_prefix("/"))
     }
-}
-
-/// The environment variable that overrides the setting which `advice` tells the owner to change. While it is set, an
-/// edit of node.yaml has no effect. A command in a container inherits the container's variables.
-fn overriding_variable(advice: &str) -> Option<&'static str> {
-    // Each pair has the words by which advice names a setting, and the variable that overrides the setting.
-    let settings = [("'node-agent invite'", "CLUSTER_AUTH_KEY"), ("NODE_ADVERTISE", "NODE_ADVERTISE")];
-    let is_set = |name| std::env::var_os(name).is_some_and(|value| !value.is_empty());
-    let needs_restart = |words| advice.lines().any(|line| line.contains(words) && line.contains(RESTART));
-    settings.into_iter().find(|(words, name)| needs_restart(*words) && is_set(*name)).map(|(_, name)| name)
 }
