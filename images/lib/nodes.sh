@@ -178,7 +178,8 @@ table() {
 has_reported_ready() {
     local began
     began=$(ask "$1" /run/cluster-os/status.json '.units[] | select(.name == "k3s") | (.since - .ready_ms) / 1000 | floor')
-    jq -en --arg name "node$1" --argjson began "$began" 'any(inputs.items[] | select(.metadata.name == $name).status.conditions[];
+    # `fromdate` of jq 1.6 is an hour off in a zone with daylight saving time.
+    TZ=UTC jq -en --arg name "node$1" --argjson began "$began" 'any(inputs.items[] | select(.metadata.name == $name).status.conditions[];
         .type == "Ready" and .status == "True" and (.lastHeartbeatTime | fromdate) >= $began)' <<<"$2" >/dev/null 2>&1
 }
 

@@ -689,12 +689,14 @@ kubernetes_reports_late() {
     # shellcheck disable=SC2016 # the node's shell expands it
     fake_k3s "$checks/fake-k3s" 'last_heartbeat() {
         echo >>/run/asked
-        if [ "$(wc -l </run/asked)" -lt 3 ]; then echo 2020-01-01T00:00:00Z; else date -u +%Y-%m-%dT%H:%M:%SZ; fi
+        if [ "$(wc -l </run/asked)" -lt 3 ]; then age=1800; else age=0; fi
+        date -u -d "@$(($(date +%s) - age))" +%Y-%m-%dT%H:%M:%SZ
     }' || return
     lab down || return
     for k in 1 2; do k3s_knobs "$state" "$k"; done
 
-    LAB_WAIT="" LAB_STATE=$state lab up 2 --k3s "$checks/fake-k3s" || ended=1
+    # This zone has daylight saving time all year.
+    TZ=XST0XDT,0/0,J365/25 LAB_WAIT="" LAB_STATE=$state lab up 2 --k3s "$checks/fake-k3s" || ended=1
     asked=$(LAB_STATE=$state lab exec 1 grep -c '' /run/asked) || true
     LAB_STATE=$state lab down --purge
 

@@ -19,7 +19,7 @@ rollout() {
 
 # Only a pod that has been ready for two minutes is expected in the trial.
 driver_is_settled() {
-    kube get pods -l app=driver -o json | jq -e '[.items[].status.conditions[] |
+    kube get pods -l app=driver -o json | TZ=UTC jq -e '[.items[].status.conditions[] |
         select(.type == "Ready" and .status == "True" and (.lastTransitionTime | fromdate) < now - 121)] | length == 3'
 }
 
