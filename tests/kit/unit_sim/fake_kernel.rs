@@ -71,6 +71,8 @@ pub struct Process {
     timeout_at: Option<Time>,
     /// It has received SIGTERM, or the SIGABRT of its watchdog.
     terminated: bool,
+    /// It has received SIGKILL. PID 1 may repeat that when it gives up on it, after a reload has changed the unit's rules.
+    killed: bool,
     /// It was the main process, and has named another one.
     pub former: bool,
     /// It survived a stop of its unit that did not cover the whole cgroup, and the unit has not run since.
@@ -191,6 +193,7 @@ impl FakeKernel {
             timeout_at: matches!(role, Role::Stop | Role::Finish)
                 .then(|| now + self.table.units[id.index()].stop_timeout),
             terminated: false,
+            killed: false,
             former: false,
             spared: false,
             actions: Vec::new(),
@@ -417,7 +420,9 @@ impl FakeKernel {
             process.timeout_at.get_or_insert(now + unit.stop_timeout);
             let fault = match signal {
                 Signal::KILL if is_early => Some("is killed before its timeout"),
-                Signal::KILL if !process.terminated && unit.supervisor.is_none() => Some("is killed without a SIGTERM"),
+                Signal::KILL if !process.terminated && !process.killed && unit.supervisor.is_none() => {
+                    Some("is killed without a SIGTERM")
+                }
                 Signal::TERM if is_early && !process.terminated => Some("gets SIGTERM before its timeout"),
                 _ => None,
             };
@@ -427,6 +432,7 @@ impl FakeKernel {
         }
 
         process.terminated |= signal == Signal::TERM || signal == Signal::ABRT;
+        process.killed |= signal == Signal::KILL;
         process.asked |= !is_harmless;
         if has_ended || process.stuck || is_harmless {
             return;
@@ -673,6 +679,7 @@ impl FakeKernel {
                 asked,
                 timeout_at: None,
                 terminated: false,
+                killed: false,
                 former: false,
                 spared: false,
                 term_delay,
