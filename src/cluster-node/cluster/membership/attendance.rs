@@ -1,7 +1,7 @@
 //! Decides whether this node reaches enough members to sign a barrier. A barrier excludes every identity that its
 //! author does not know, and new nodes may have joined through the members that this node does not reach.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::Membership;
@@ -26,16 +26,22 @@ impl Membership {
 
         let mut unasked = BTreeSet::new();
         let mut silent = BTreeSet::new();
-        for peer in self.direct_peer_keys() {
+        let mut missed = BTreeMap::new();
+        for (peer, listed) in self.direct_peers() {
             let last = self.contacts.peers.get(&peer).and_then(|contact| contact.last_attempt);
-            if let Some((at, was_reached)) = last
-                && self.now.boot() < at + MAX_ATTEMPT_AGE
-            {
-                if !was_reached {
+            match last.filter(|attempt| self.now.boot() < attempt.ended_at + MAX_ATTEMPT_AGE) {
+                Some(attempt) if attempt.is_reached => {}
+                Some(attempt) if attempt.address == listed => {
                     silent.insert(peer);
                 }
-            } else {
-                unasked.insert(peer);
+                // The member may have moved. It is silent only once it has failed where gossip lists it.
+                Some(_) => {
+                    unasked.insert(peer);
+                    missed.insert(peer, listed);
+                }
+                None => {
+                    unasked.insert(peer);
+                }
             }
         }
 
@@ -50,6 +56,7 @@ impl Membership {
             return Ok(());
         }
         for peer in unasked {
+            self.contacts.peers.entry(peer).or_default().next_address = missed.remove(&peer);
             self.push_to(peer);
         }
         Err(Refused::NotYet)

@@ -85,6 +85,8 @@ pub(super) struct Contact {
     attempts: u32,
     /// Which of its addresses to try.
     pub address_index: usize,
+    /// The address for the next exchange only, in place of the one at `address_index`.
+    pub next_address: Option<SocketAddr>,
     /// An address at which it has answered a probe.
     pub probed: Option<SocketAddr>,
     /// Its last report since the ledger's target last changed, and the time of that report.
@@ -92,14 +94,22 @@ pub(super) struct Contact {
     pub reported_at: Time,
     /// The outcome of the last exchange since the ledger's target last changed.
     pub outcome: Option<Result<(), NoResponse>>,
-    /// When the last exchange ended, and whether it has reached the node, or at least its gossip.
-    pub last_attempt: Option<(Time, bool)>,
+    pub last_attempt: Option<Attempt>,
     /// The dispute that the last merge of its statements detected, and when.
     pub dispute: Option<(Dispute, Time)>,
     /// Whether an exchange was scheduled to give it this node's mark.
     pub was_sent_mark: bool,
     /// When an exchange was scheduled to learn its age.
     pub age_asked_at: Option<Time>,
+}
+
+/// An exchange that has ended.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Attempt {
+    pub ended_at: Time,
+    pub address: SocketAddr,
+    /// Whether it has reached the node, or at least its gossip.
+    pub is_reached: bool,
 }
 
 /// A request that waits for its response.
@@ -280,7 +290,7 @@ impl Membership {
             contact.due = now + backoff.min(max_backoff);
             contact.push = false;
             contact.attempts = contact.attempts.saturating_add(1);
-            if let Some(address) = self.address_of(wireguard) {
+            if let Some(address) = contact.next_address.take().or_else(|| self.address_of(wireguard)) {
                 self.request(wireguard, address, None);
             }
         }
@@ -294,14 +304,14 @@ impl Membership {
         if !self.poll_deadline(due) {
             return;
         }
-        let keys = self.direct_peer_keys();
+        let peers = self.direct_peers();
         // Each node starts at another offset, which spreads the load.
-        let index = (usize::from(self.wireguard.0[0]) + self.contacts.syncs) % keys.len().max(1);
+        let index = (usize::from(self.wireguard.0[0]) + self.contacts.syncs) % peers.len().max(1);
         let at_rest = if self.direct { IDLE_SYNC_INTERVAL } else { PULL_INTERVAL };
-        let pause = if self.contacts.synced || keys.is_empty() { at_rest } else { BUSY_SYNC_INTERVAL };
+        let pause = if self.contacts.synced || peers.is_empty() { at_rest } else { BUSY_SYNC_INTERVAL };
         self.contacts.sync_due = Some(self.now.boot() + pause);
         self.wake_at(self.now.boot() + pause);
-        if let Some(key) = keys.get(index) {
+        if let Some((key, _)) = peers.get(index) {
             self.contacts.sync_started = Some(self.now.boot());
             self.contacts.syncs += 1;
             self.contacts.peers.entry(*key).or_default().push = true;

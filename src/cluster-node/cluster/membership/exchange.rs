@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 
 use log::Level;
 
-use super::contacts::Request;
+use super::contacts::{Attempt, Request};
 use super::event::{NoResponse, Ticket};
 use super::mark::Marks;
 use super::message::{Message, PROBE, Probe, REQUEST, RESPONSE, Report};
@@ -83,7 +83,8 @@ impl Membership {
                 let opened = response.and_then(|bytes| self.open_response(&bytes, to, nonce));
 
                 let is_reached = !matches!(opened, Err(NoResponse::Unreachable));
-                self.contacts.peers.entry(to).or_default().last_attempt = Some((self.now.boot(), is_reached));
+                let attempt = Attempt { ended_at: self.now.boot(), address, is_reached };
+                self.contacts.peers.entry(to).or_default().last_attempt = Some(attempt);
                 match opened {
                     Ok(message) => self.answered(to, address, message, follow_up),
                     Err(silence) => {

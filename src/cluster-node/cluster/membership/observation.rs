@@ -257,10 +257,10 @@ impl Membership {
         claimed.filter(|peer| peer.node != self.own_id() && self.ledger.is_member(peer.node))
     }
 
-    /// The WireGuard keys of the live peers that accept direct requests.
-    pub(super) fn direct_peer_keys(&self) -> Vec<WgKey> {
+    /// The WireGuard key and the address in gossip of each live peer that accepts direct requests.
+    pub(super) fn direct_peers(&self) -> Vec<(WgKey, SocketAddr)> {
         let direct = self.live_peers().filter(|peer| peer.seen.direct);
-        direct.filter_map(|peer| Some(self.ledger.join_of(peer.node)?.wireguard)).collect()
+        direct.filter_map(|peer| Some((self.ledger.join_of(peer.node)?.wireguard, peer.seen.address))).collect()
     }
 
     /// The mesh addresses of the absent members that this node has never met. Those members had their addresses before

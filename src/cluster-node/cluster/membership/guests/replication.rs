@@ -180,7 +180,7 @@ impl Membership {
 
     /// Asks this node's device and every live member for the current state of the guests.
     pub(in crate::membership) fn survey_guests(&mut self) {
-        for key in self.direct_peer_keys() {
+        for (key, _) in self.direct_peers() {
             let peer = self.guests.peers.entry(key).or_default();
             peer.is_surveyed = true;
             peer.is_asked_again = false;

@@ -996,6 +996,26 @@ fn an_isolated_node_refuses_an_expulsion_after_a_pause_or_a_reboot() {
 }
 
 #[test]
+fn a_member_that_has_moved_is_silent_only_if_it_fails_at_its_new_address() {
+    for (side, result) in [(0, Ok(())), (1, Err(Refused::Isolated(vec!["node1".to_owned()])))] {
+        let mut network = Network::new(2);
+        network.hosts[1].member.addr = [10, 0, 0, 99].into();
+        network.pass(15);
+        // Gossip still lists it after this.
+        network.hosts[1].side = side;
+
+        // The first exchange goes to its former address, and the second one to its new address.
+        let rotate = Command::Rotate { serf_agents: Vec::new(), force: false };
+        for _ in 0..2 {
+            assert_eq!(network.node(0).0.execute(rotate.clone()).map(drop), Err(Refused::NotYet));
+            network.node(0).0.changed = true;
+            while network.perform(0) {}
+        }
+        assert_eq!(network.node(0).0.execute(rotate).map(drop), result);
+    }
+}
+
+#[test]
 fn a_member_that_was_off_rejoins_through_the_summary_of_a_member_that_it_never_met() {
     let mut network = Network::new(2);
     network.hosts[1].side = 1;
