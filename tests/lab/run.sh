@@ -791,7 +791,7 @@ expelled_node_returns() {
     nodes=(1 2)
     mesh_pings || return
     lab exec 1 node-agent expel node2 || return
-    within "$generous" advises 2 'create its container anew with that CLUSTER_AUTH_KEY' || return
+    within "$generous" advises 2 "invite --env' on a member, then create its container anew with that CLUSTER_AUTH_KEY" || return
 
     lab stop 2 || return
     rm -r "$LAB_STATE/node2/lib" || return

@@ -360,7 +360,7 @@ copied_disk() {
 }
 
 forget_and_invite() {
-    line=${line%%, remove /var/lib/cluster-os*} type_remedy "$1" || return
+    line=${line%%, empty /var/lib/cluster-os*} type_remedy "$1" || return
     rm -r "$scratch/$1/var/lib/cluster-os" && write_invitation "$1"
 }
 # The seed removes a node that is still running.

@@ -181,7 +181,8 @@ impl Paths {
         let platform = if supervisor == Supervisor::Systemd { Platform::Machine } else { self.platform() };
         let text = match self.overriding_variable(text) {
             Some(name) if platform == Platform::Container => {
-                text.replace(RESTART, &format!("then create its container anew with that {name} and its volume"))
+                let recreate = format!("then create its container anew with that {name} and its volume");
+                text.replace(RESTART, &recreate).replace("'node-agent invite'", "'node-agent invite --env'")
             }
             _ => platform.advice(text),
         };

@@ -341,8 +341,8 @@ impl Document {
 pub fn expelled(by: &str) -> String {
     format!(
         "{by} has expelled this node: after 'remove' or 'expel' the others refuse its identity for good; as a new \
-         node it may come back: run 'initctl stop node-agent --wait', remove /var/lib/cluster-os, and give it the key \
-         of 'node-agent invite' on a member; if it ran k3s, also remove /var/lib/rancher (with its local volumes) and \
-         /etc/rancher; then restart this node"
+         node it may come back: run 'initctl stop node-agent --wait', empty /var/lib/cluster-os, and if it ran k3s, \
+         also /var/lib/rancher (with its local volumes) and /etc/rancher; give it the key of 'node-agent invite' on a \
+         member, then restart this node"
     )
 }
