@@ -18,6 +18,7 @@ use node::Paths;
 /// Interval between progress requests to the agent.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Time limit for a new agent to learn its cluster, and for a restarting agent to answer again.
+/// A refusal for lack of a majority must fit in it too: that can take three connect timeouts of 3.5 s.
 const AGENT_TIMEOUT: Duration = Duration::from_secs(15);
 /// Time limit for the agent to start listening on its socket.
 const START_TIMEOUT: Duration = Duration::from_secs(2);
