@@ -111,9 +111,11 @@ impl Reasons {
     }
 }
 
-/// What to do for a node with another key. Gossip cannot tell which of two nodes is the wrong one.
-const OTHER_KEY_ADVICE: &str = "give the one that is to join the key of 'node-agent invite' on a member; if it ignores \
-                                that key, first run 'node-agent keys rotate' in the inviting cluster";
+/// What to do for a node with another key. Gossip cannot tell which of two nodes is the wrong one, nor recognize an
+/// expelled node at a new address.
+const OTHER_KEY_ADVICE: &str = "give an expelled node no key; otherwise give the one that is to join the key of \
+                                'node-agent invite' on a member; if it ignores that key, first run \
+                                'node-agent keys rotate' in the inviting cluster";
 
 /// Explains a problem, with its remedy. `None` if the problem is no evidence of a fault by itself.
 fn explain(problem: &Problem) -> Option<Reason> {
@@ -189,7 +191,7 @@ mod tests {
     #[test]
     fn a_problem_becomes_a_reason() {
         for (problem, start) in [
-            (unknown_key(3), "10.0.0.3 uses a key that this node does not have: "),
+            (unknown_key(3), "10.0.0.3 uses a key that this node does not have: give an expelled node no key; "),
             (Problem::UnknownKey(None), "another node uses a key that this node does not have: "),
             (name_conflict(), "the machine at 10.0.0.6:7946 has the same name as this one"),
             (Problem::NoUdp("node2".into()), "node2 answers gossip over TCP, but not over UDP"),
