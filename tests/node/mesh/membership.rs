@@ -255,7 +255,7 @@ fn a_thief_of_the_key_is_shut_out_by_a_rotation_and_its_node_says_why() {
 
     kit::assert_contains(
         cluster.refused(thief, &["status", "--check"]),
-        "run 'node-agent invite' on a node of the cluster",
+        "run 'node-agent invite --env' on a node of the cluster",
     );
     cluster.refused(thief, &["join", &Router::address(2).to_string()]);
     cluster.converge(&[1, 2], &[thief]);
