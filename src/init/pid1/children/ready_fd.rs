@@ -130,7 +130,8 @@ mod tests {
         drop(write);
         let (mut ready_fd, write) = ReadyFd::open().unwrap();
         drop(write);
-        assert_eq!(ready_fd.read_once(), ReadOutcome::End);
+        // A child of another test holds a copy of the write end until its exec.
+        kit::wait_until("the end is read", kit::EVENTUALLY, || ready_fd.read_once() == ReadOutcome::End);
     }
 
     #[test]
