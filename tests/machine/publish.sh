@@ -96,9 +96,8 @@ all_run_k3s() {
 # `machines_take K3S` waits until all machines run the last release, and its k3s.
 machines_take() {
     local k
-    # The three machines take turns, and on two cores each turn takes up to ten minutes.
     pass_an_hour &&
-        within $((2 * very_generous)) was_told "the upgrade to $version is done: 3 of 3" ||
+        within "$very_generous" was_told "the upgrade to $version is done: 3 of 3" ||
         because "$(cat "$run/alerts"; inside sh -c 'node-agent status; initctl logs -n 30 node-agent')" || return
     all_run_k3s "$1" || return
     for k in 1 2 3; do
