@@ -129,9 +129,9 @@ mod tests {
         assert_eq!(outcome.last(), Some(&ReadOutcome::Noise));
         drop(write);
         let (mut ready_fd, write) = ReadyFd::open().unwrap();
-        drop(write);
-        // A child of another test holds a copy of the write end until its exec.
-        kit::wait_until("the end is read", kit::EVENTUALLY, || ready_fd.read_once() == ReadOutcome::End);
+        // Closing would not do: a child of another test may hold a copy of the write end until its exec.
+        std::os::unix::net::UnixStream::from(write).shutdown(std::net::Shutdown::Write).unwrap();
+        assert_eq!(ready_fd.read_once(), ReadOutcome::End);
     }
 
     #[test]
