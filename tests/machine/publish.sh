@@ -97,7 +97,7 @@ all_run_k3s() {
 machines_take() {
     local k
     pass_an_hour &&
-        within "$very_generous" was_told "the upgrade to $version is done: 3 of 3" ||
+        within "$very_generous" slowly was_told "the upgrade to $version is done: 3 of 3" ||
         because "$(cat "$run/alerts"; inside sh -c 'node-agent status; initctl logs -n 30 node-agent')" || return
     all_run_k3s "$1" || return
     for k in 1 2 3; do
