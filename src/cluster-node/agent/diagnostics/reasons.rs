@@ -113,9 +113,9 @@ impl Reasons {
 
 /// What to do for a node with another key. Gossip cannot tell which of two nodes is the wrong one, nor recognize an
 /// expelled node at a new address.
-const OTHER_KEY_ADVICE: &str = "give an expelled node no key; otherwise give the one that is to join the key of \
-                                'node-agent invite' on a member; if it ignores that key, first run \
-                                'node-agent keys rotate' in the inviting cluster";
+const OTHER_KEY_ADVICE: &str = "give the joining node, unless it was expelled, the key of 'node-agent invite' on a \
+                                member; if it ignores that key, first run 'node-agent keys rotate' in the inviting \
+                                cluster";
 
 /// Explains a problem, with its remedy. `None` if the problem is no evidence of a fault by itself.
 fn explain(problem: &Problem) -> Option<Reason> {
@@ -133,7 +133,7 @@ fn explain(problem: &Problem) -> Option<Reason> {
         Problem::UnknownKey(from) => {
             let source = from.map(|from| from.to_string()).unwrap_or_default();
             let text = format!(
-                "{} uses a key that this node does not have: {OTHER_KEY_ADVICE}",
+                "{} uses a key that this node does not have; {OTHER_KEY_ADVICE}",
                 source.rsplit_once(':').map_or(OTHER, |(host, _)| host)
             );
             Reason { host: from.map(|from| from.ip().to_canonical()), ..Reason::new(ReasonKind::Key, text) }
@@ -191,8 +191,8 @@ mod tests {
     #[test]
     fn a_problem_becomes_a_reason() {
         for (problem, start) in [
-            (unknown_key(3), "10.0.0.3 uses a key that this node does not have: give an expelled node no key; "),
-            (Problem::UnknownKey(None), "another node uses a key that this node does not have: "),
+            (unknown_key(3), "10.0.0.3 uses a key that this node does not have; give the joining node, unless it was"),
+            (Problem::UnknownKey(None), "another node uses a key that this node does not have; "),
             (name_conflict(), "the machine at 10.0.0.6:7946 has the same name as this one"),
             (Problem::NoUdp("node2".into()), "node2 answers gossip over TCP, but not over UDP"),
         ] {
